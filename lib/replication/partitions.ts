@@ -234,11 +234,6 @@ export class Partitions {
     return !isCaughtUp && !mayAnswer
   }
 
-  /** The record may be from orphaned files, and another member may have a newer one (PROTOCOL D3). */
-  mayBeFromOrphanedFiles(record: StoredRecord): boolean {
-    return this.mayBeOld(record) && this.#deps.topology.holders().some(id => this.#takeovers.mayBeAheadOfFiles(id))
-  }
-
   /** Calls `onEnd` when the partition is that far, or after the timeout. False if there is nothing to wait for. */
   whenReady(number: number, until: Readiness, timeoutMs: number, onEnd: (isReady: boolean) => void): boolean {
     const partition = this.#at(number)
@@ -371,7 +366,10 @@ export class Partitions {
    */
   declaredDead(hasStalled: boolean): void {
     const { topology, self } = this.#deps
-    if (hasStalled) for (const partition of this.#partitions) partition.isDoubted = true
+    if (hasStalled) {
+      for (const partition of this.#partitions) partition.isDoubted = true
+      this.#takeovers.woke()
+    }
     this.#takeovers.take(topology.table().partitionsOf(self))
   }
 

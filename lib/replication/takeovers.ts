@@ -30,8 +30,8 @@ export class Takeovers {
   lastEpochStamp = 0
   readonly #deps: TakeoversDeps
   readonly #queue: TakeoverQueue
-  /** This member has logs from its files, and has not heard all others since. */
-  #isBackFromFiles = false
+  /** This member is back from its files or from a stall, and has not heard all others since. */
+  #isBack = false
   #isRetakeDue = false
   #isStopped = false
 
@@ -117,23 +117,28 @@ export class Takeovers {
     return isSilent && !topology.isSuspect(previous) && topology.movingMs(number) > 0
   }
 
-  /** Logs from files name no previous primary. A member without files may copy such a log while the old members leave. */
+  /**
+   * A log from files or from before a stall does not name the member that has led the partition since. So any member may
+   * have newer records, and each one must answer or be declared dead (PROTOCOL P3). A member without files may copy such
+   * a log while the members of the previous mesh leave, so it waits for those (PROTOCOL D3).
+   */
   #awaitsNewerLog({ isDoubted, followers }: Partition): boolean {
-    return followers.awaited.some(id => this.mayBeAheadOfFiles(id) && (isDoubted || this.#isOfPreviousMesh(id)))
+    const { awaited } = followers
+    return (
+      (isDoubted && this.#isBack && awaited.some(id => this.mayHaveLed(id))) ||
+      awaited.some(id => this.#isOfPreviousMesh(id))
+    )
   }
 
-  /** The peer may have much newer records than the files of this member, and is not cut off (PROTOCOL D3). */
-  mayBeAheadOfFiles(peer: PeerId): boolean {
-    const { topology, self } = this.#deps
-    const { weight = 0, nextWeight = 0 } = topology.recordOf(peer) ?? {}
-    if (peer === self || topology.isCutOff(peer)) return false
-    return (this.#isBackFromFiles && weight + nextWeight > 0) || this.#isOfPreviousMesh(peer)
+  /** Members without keys are asked too when a mesh starts, but they have never been primary. */
+  mayHaveLed(peer: PeerId): boolean {
+    return this.#deps.topology.holders().includes(peer)
   }
 
   #isOfPreviousMesh(peer: PeerId): boolean {
     const { topology } = this.#deps
     const record = topology.recordOf(peer)
-    return record?.status === 'leaving' && record.servesSinceMs < topology.servesSinceMs()
+    return record?.status === 'leaving' && record.servesSinceMs < topology.servesSinceMs() && !topology.isCutOff(peer)
   }
 
   /** A silent member does not count, because it would hold up each slice for `SILENT_MS`. */
@@ -158,13 +163,18 @@ export class Takeovers {
 
   /** A log with this last epoch has come back from the files. */
   restored(stamp: number): void {
-    this.#isBackFromFiles = true
+    this.#isBack = true
     this.heardEpoch(stamp)
   }
 
-  /** This member has partitions, and all of them are complete. Its files make no later takeover wait. */
+  /** The others have gone on without this member while it was stalled. */
+  woke(): void {
+    this.#isBack = true
+  }
+
+  /** This member has partitions, and all of them are complete. Its absence makes no later takeover wait. */
   completed(): void {
-    this.#isBackFromFiles = false
+    this.#isBack = false
   }
 
   heardEpoch(stamp: number): void {

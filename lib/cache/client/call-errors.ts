@@ -41,6 +41,15 @@ export function notInTime(names: Names, { name }: About, member: PeerId): MeshEr
   )
 }
 
+/** For a read without a loader, whose primary has not received the records of its partition in time (PROTOCOL P3). */
+export function stillSyncing(names: Names, { name }: About, member: PeerId): MeshError {
+  return new MeshError(
+    'ERR_MESH_TIMEOUT',
+    `Member ${names.nameOf(member)} has taken over the key, and is still receiving data from other members (cache '${name}'). It cannot tell yet whether the key exists. Try again in a moment.`,
+    { cache: name, member }
+  )
+}
+
 export function overloaded({ name }: About, member?: PeerId): MeshError {
   return new MeshError(
     'ERR_MESH_OVERLOADED',

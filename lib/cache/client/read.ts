@@ -5,6 +5,7 @@
  *         │                             ▲      ├─ lease: load here, and tell the primary     ─▶ answer
  *         │                             │      ├─ slow: a backup is asked too, and is faster ─▶ answer
  *         │                             │      ├─ not the primary: make both views equal     ─▶ next
+ *         │                             │      ├─ it is still syncing                        ─▶ next
  *         │                             │      ├─ overloaded: wait a moment                  ─▶ next
  *         │                             │      ├─ no link: wait for one, or for a new view   ─▶ next
  *         │                             │      └─ link lost, or no answer in time            ─▶ next
@@ -37,13 +38,14 @@ import { asksFirst } from '../../store/region-mode.ts'
 import type { LeasedLoads, LeasedResult } from '../loading/leased-loads.ts'
 import { type Loader, loadErrorOf } from '../loading/run-loader.ts'
 import type { NearCaches } from '../near-cache/near-caches.ts'
-import type { Primary } from '../primary/primary.ts'
+import { type Primary, SYNCING_WAIT_MS } from '../primary/primary.ts'
 import {
   isNoAnswer,
   noPrimary,
   notInTime,
   OVERLOADED_PAUSE_MS,
   overloaded,
+  stillSyncing,
   unavailable,
   unexpected
 } from './call-errors.ts'
@@ -345,6 +347,7 @@ export class Read implements OpenRead {
       if (reply.type === 'overloaded') this.#waitForCapacity(primary)
       else if (reply instanceof CallFailed) this.#callFailed(primary, reply)
       else if (reply.type === 'notPrimary') this.#misrouted(primary)
+      else if (reply.type === 'syncing') this.#primaryIsSyncing(primary)
       else if (reply.type === 'lease') this.#loadUnderLease(primary, reply)
       else this.answered(this.answerIn(reply, primary))
     } catch (error) {
@@ -358,6 +361,12 @@ export class Read implements OpenRead {
     if (isTimeout) this.#timedOutAt = primary
     if (this.#leftMs > 0) this.#next()
     else this.#meshFailed(isTimeout ? notInTime(topology, this.request.definition, primary) : this.#noPrimary())
+  }
+
+  /** The primary has waited before it said so. At the deadline, no copy here can stand in for what it does not know. */
+  #primaryIsSyncing(primary: PeerId): void {
+    if (this.#leftMs > SYNCING_WAIT_MS) this.#next()
+    else this.#failed(stillSyncing(this.#deps.topology, this.request.definition, primary))
   }
 
   /** A burst of reads must not go to the origin only because its requests or replies do not fit into the link at once. */

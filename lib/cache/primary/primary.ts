@@ -26,8 +26,8 @@ import type { NearCaches } from '../near-cache/near-caches.ts'
 import { type ChangeRules, Changes, type Mark, OWN_CHANGE } from './changes.ts'
 import { DerivedValues } from './derived-values.ts'
 
-/** A read of a missing key waits this long for the records of other members, or while its partition moves. */
-const READ_WAIT_MS_MAX = 500
+/** One request waits this long for the records of other members, or while its partition moves. */
+export const SYNCING_WAIT_MS = 500
 
 /** A change that tells that the row of the key is another one now. */
 type RowChange = ChangeOf<'write' | 'remove' | 'compareAndSet' | 'apply' | 'originWritten'>
@@ -39,7 +39,7 @@ export interface PrimaryDeps extends Omit<LoadsDeps, 'keep'>, Pick<Context, 'tom
   readonly changeRules: readonly ChangeRules[]
   readonly partitions: Pick<
     Partitions,
-    'changed' | 'whenReady' | 'isSyncing' | 'awaitsOnlyCutOff' | 'isCaughtUp' | 'mayBeOld' | 'mayBeFromOrphanedFiles'
+    'changed' | 'whenReady' | 'isSyncing' | 'awaitsOnlyCutOff' | 'isCaughtUp' | 'mayBeOld'
   >
   readonly near: Pick<NearCaches, 'changed'>
 }
@@ -110,7 +110,7 @@ export class Primary {
 
   #readNow(peer: PeerId, request: LoadRequest, respond: Respond): Cancel | undefined {
     const found = request.freshness === 'refresh' ? undefined : this.stored(request.namespace, request.key)
-    const isUsable = found !== undefined && !this.#deps.partitions.mayBeFromOrphanedFiles(found)
+    const isUsable = found !== undefined && !this.#deps.partitions.mayBeOld(found)
     const reply = isUsable ? this.#replyWith(peer, request, found) : undefined
     if (reply !== undefined) {
       respond(reply)
@@ -126,6 +126,9 @@ export class Primary {
   /**
    * While the partition is syncing, another member may have the value. Its records are fetched first (PROTOCOL P3). If
    * a record is here, the read waits only until this member has caught up. Then it begins again, and may wait once more.
+   *
+   * If the records are late, a read with a loader loads. Any other read is told to ask again, because "absent" or an old
+   * record would be a guess.
    */
   #readWhileSyncing(peer: PeerId, request: LoadRequest, respond: Respond): Cancel | undefined {
     const { partitions, topology } = this.#deps
@@ -136,22 +139,24 @@ export class Primary {
     if (here !== undefined && !this.#mayBeOld(here)) return undefined
     // An invalid key throws here, and not later in the callback.
     decodeKey(key)
-    if (partitions.awaitsOnlyCutOff(partition)) return undefined
+    const canLoad = request.mode !== 'stored'
+    if (canLoad && partitions.awaitsOnlyCutOff(partition)) return undefined
     let withdraw: Cancel | undefined
     let isOver = false
-    const waitMs = Math.max(READ_WAIT_MS_MAX, topology.movingMs(partition))
+    const waitMs = Math.max(SYNCING_WAIT_MS, topology.movingMs(partition))
     const until = here === undefined || partitions.isCaughtUp(partition) ? 'complete' : 'caughtUp'
     const isWaiting = partitions.whenReady(partition, until, waitMs, isReady => {
       if (isOver) return
       if (!topology.isPrimaryOf(partition)) respond({ type: 'notPrimary' })
       else if (isReady && until === 'caughtUp') withdraw = this.read(peer, request, respond)
-      else withdraw = this.#readNow(peer, request, respond)
+      else if (isReady || canLoad) withdraw = this.#readNow(peer, request, respond)
+      else respond({ type: 'syncing' })
     })
     if (!isWaiting) return undefined
     // Without this reply, the reader would call the origin when the partition no longer counts as moving (PROTOCOL Q4).
     // It is not sent earlier, because the reader would then not notice if this member froze.
-    const isMoveEnding = topology.movingMs(partition) <= READ_WAIT_MS_MAX
-    if (here !== undefined && request.mode !== 'stored' && isMoveEnding) respond({ type: 'waiting' })
+    const isMoveEnding = topology.movingMs(partition) <= SYNCING_WAIT_MS
+    if (here !== undefined && canLoad && isMoveEnding) respond({ type: 'waiting' })
     return () => {
       isOver = true
       withdraw?.()

@@ -271,6 +271,8 @@ export const LAYOUTS = {
   loaded: { ...outcomeFields, negative: flag, stamp: real, expiresAtMs: real, tags: tagBytes },
   loadFinished: { stored: flag },
   notPrimary: {},
+  /** The primary cannot tell yet, because it still waits for the records of other members (PROTOCOL P3). */
+  syncing: {},
 
   /**
    * Goes to every data member, in two rounds (PROTOCOL T4). A stamp of 0 only asks for an answer, which carries the

@@ -88,9 +88,9 @@ async function writeLeaveAndStall(t: Cluster, keys: readonly string[], value: st
 
 it.each([
   { stall: '1200ms', value: 'new' },
-  { stall: '2s', value: 'old' }
+  { stall: '2s', value: 'loaded' }
 ] as const)(
-  'a read waits up to 1.5 s for the last write of the previous primary (%o)',
+  'a read waits up to 1.5 s for the last write of the previous primary, and then loads (%o)',
   { tags: ['long'] },
   async ({ stall, value }) => {
     const t = await withProducts(3, 9_119, { load: () => 'loaded' }, SLOW)
