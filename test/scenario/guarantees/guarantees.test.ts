@@ -123,6 +123,8 @@ const ROWS: readonly Row[] = [
     inject: t => split(t, '40s', [0, 1], [2, 3]),
     members: 4,
     options: index => ({ region: index < 2 ? 'eu' : 'us' }),
+    // The table assumes that a cache does not evict during the cut.
+    mayRemain: ({ cache, kind }) => cache === 'full' && kind === 'outdated',
     mayRead: isReadInSplit,
     waitMsMax: 100
   }
