@@ -35,6 +35,7 @@ export {}
 
 /**
  * A minimal web framework. It calls its one route once. A proxy keeps one connection busy, until the server closes it.
+ * A timer stays open, like the database pool of a real server, so the process does not exit by itself.
  */
 const STANDINS = `
 import { createServer } from 'node:http'
@@ -43,6 +44,7 @@ globalThis.db = { product: async id => ({ id, name: 'Product ' + id }) }
 globalThis.app = {
   get: (path, handler) => (globalThis.route = handler),
   listen: () => {
+    setInterval(() => {}, 60_000)
     const server = createServer((request, response) => setTimeout(() => response.end(), 5))
     server.once('request', () => route({ params: { id: '42' } }, { json: value => console.log('served', JSON.stringify(value)) }))
     return server.listen(0, '127.0.0.1', () => {
@@ -123,7 +125,7 @@ describe('the code on the pages', () => {
     expect(run).not.toThrow()
   })
 
-  it('serves a request and exits on SIGTERM behind a busy proxy, in the first block', async () => {
+  it('serves a request and exits on SIGTERM behind a busy proxy and with an open timer, in the first block', async () => {
     const program = start(0)
     const served = await program.line('served')
     expect(served).toBe('served {"id":"42","name":"Product 42"}')
