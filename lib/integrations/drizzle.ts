@@ -24,6 +24,7 @@ import type { CacheOptions, Duration, LoadContext, Mesh } from '../index.ts'
 import { checkMesh } from './shared/check-mesh.ts'
 import { exactTtl } from './shared/exact-ttl.ts'
 import { shortKey } from './shared/short-key.ts'
+import { WAIT_MS_MAX } from './shared/waiting.ts'
 
 export interface DrizzleOptions
   extends Omit<CacheOptions<unknown, string>, 'load' | 'loadMany' | 'writer' | 'writeBehind' | 'tags' | 'keyFilter'> {
@@ -43,8 +44,6 @@ export interface DrizzleOptions
 type Config = Parameters<DrizzleCache['put']>[4]
 type Table = Exclude<MutationOption['tables'], readonly unknown[] | undefined>
 
-/** A query never waits longer than this for the cache. */
-const WAIT_MS_MAX = 500
 /** The id of a change lasts longer than any query. */
 const ID_TTL = '1h'
 
@@ -61,13 +60,10 @@ export function drizzleCache(mesh: Mesh, options: DrizzleOptions): DrizzleCache 
     name = 'drizzle',
     strategy = 'explicit',
     commitWithin = '1s',
-    onError = warnerOf(mesh),
+    onError = (error: Error) => mesh.reportFallback('Drizzle goes on without its cache', error),
     ...cacheOptions
   } = options ?? {}
-  if (strategy !== 'explicit' && strategy !== 'all')
-    throw new TypeError(
-      `Expected strategy to be 'explicit' or 'all', got ${String(strategy)}. Leave it out for 'explicit'.`
-    )
+  checkStrategy(strategy)
   const results = mesh.cache<unknown>(name, cacheOptions)
   // Queries in other regions need the marks too.
   const regions = cacheOptions.regions === false ? false : 'copy'
@@ -104,6 +100,8 @@ export function drizzleCache(mesh: Mesh, options: DrizzleOptions): DrizzleCache 
       const tags = tables.map(tagOf)
       const query = queries.getStore()
       const before = query?.resultKey === resultKey ? query.marks : undefined
+      // Such a result is not stored, so its query need not wait for the mesh a second time.
+      if (before?.includes(true)) return
       // If a tag is invalidated while this runs, the mesh does not store the result either.
       const load = async ({ store }: LoadContext): Promise<unknown> => {
         const now = await marksOf([resultKey, ...tags])
@@ -125,6 +123,13 @@ export function drizzleCache(mesh: Mesh, options: DrizzleOptions): DrizzleCache 
   }
 }
 
+function checkStrategy(strategy: unknown): void {
+  if (strategy === 'explicit' || strategy === 'all') return
+  throw new TypeError(
+    `Expected strategy to be 'explicit' or 'all', got ${String(strategy)}. Leave it out for 'explicit'.`
+  )
+}
+
 /** The same query may be cached twice: once until its tables change, and once for its whole TTL. */
 function keyOf(key: string, isAutoInvalidated: boolean): string {
   return shortKey(`${isAutoInvalidated ? 'auto' : 'fixed'}:${key}`)
@@ -136,7 +141,7 @@ function idKeyOf(name: string): string {
 
 /** An id that has only expired is no change. */
 function isChanged(before: Marks, now: Marks): boolean {
-  return before.includes(true) || now.some((mark, i) => mark === true || (mark !== undefined && mark !== before[i]))
+  return now.some((mark, i) => mark === true || (mark !== undefined && mark !== before[i]))
 }
 
 function tagOf(table: string): string {
@@ -178,10 +183,4 @@ function rowOf(row: unknown): unknown {
 /** The columns that `mysql2` describes. */
 function isColumns(part: unknown): boolean {
   return Array.isArray(part) && typeof part[0]?.columnType === 'number'
-}
-
-/** While the mesh fails, each query has an error. So each kind of error is told once a minute. */
-function warnerOf(mesh: Mesh): (error: NodeJS.ErrnoException) => void {
-  return ({ name, code = name, message }) =>
-    mesh.warn('CACHEMESH_DRIZZLE', `the cache of Drizzle has failed: ${message}`, String(code))
 }

@@ -4,8 +4,9 @@
  *   const prices = new Keyv({ store: keyvStore(mesh), namespace: 'prices' })
  *   prices.on('error', error => log.warn(error))
  *
- * A mesh that does not answer must not take the application down. So a failed read is a miss with an 'error' event. A
- * failed write rejects, and Keyv turns that into an 'error' event and `false`.
+ * A mesh that does not answer must not take the application down. So a failed or late read is a miss with an 'error'
+ * event, and a late `set` continues in the background. A failed write rejects, and Keyv turns that into an 'error' event
+ * and `false`.
  *
  * The store has no `disconnect`, because the mesh belongs to the application.
  */
@@ -14,6 +15,7 @@ import { type Cache, type CacheOptions, type Mesh, PartialError, type SetOptions
 import { checkMesh } from './shared/check-mesh.ts'
 import { exactTtl } from './shared/exact-ttl.ts'
 import { shortKey } from './shared/short-key.ts'
+import { briefRead, briefWrite } from './shared/waiting.ts'
 
 /** The namespace is a part of its own. So `clear` of 'a' cannot reach the namespace 'a:b'. */
 type StoreKey = readonly [namespace: string, key: string]
@@ -31,7 +33,7 @@ export interface KeyvStoreOptions extends Omit<CacheOptions<unknown, StoreKey>, 
 export function keyvStore(mesh: Mesh, options: KeyvStoreOptions = {}): KeyvStore {
   checkMesh(mesh)
   const { name = 'keyv', ttl = 'forever', ...rest } = options
-  return new KeyvStore(mesh.cache<unknown, StoreKey>(name, { ...rest, ttl }))
+  return new KeyvStore(mesh, mesh.cache<unknown, StoreKey>(name, { ...rest, ttl }))
 }
 
 /** Keyv 6 recognizes a store by its async functions. */
@@ -40,11 +42,13 @@ export class KeyvStore extends EventEmitter<{ error: [unknown] }> {
   readonly opts = { dialect: 'redis' }
   /** Keyv sets it. */
   namespace: string | undefined = undefined
+  readonly #mesh: Mesh
   readonly #cache: Cache<unknown, StoreKey>
   #isForKeyv6 = false
 
-  constructor(cache: Cache<unknown, StoreKey>) {
+  constructor(mesh: Mesh, cache: Cache<unknown, StoreKey>) {
     super()
+    this.#mesh = mesh
     this.#cache = cache
   }
 
@@ -55,11 +59,11 @@ export class KeyvStore extends EventEmitter<{ error: [unknown] }> {
   }
 
   async get<Value>(key: string): Promise<Value | undefined> {
-    return this.#orMiss(this.#cache.get(this.#keyOf(key)) as Promise<Value | undefined>, undefined)
+    return this.#orMiss(this.#cache.get(this.#keyOf(key), briefRead()) as Promise<Value | undefined>, undefined)
   }
 
   async getMany<Value>(keys: string[]): Promise<(Value | undefined)[]> {
-    const values = this.#cache.getMany(keys.map(this.#keyOf)) as Promise<(Value | undefined)[]>
+    const values = this.#cache.getMany(keys.map(this.#keyOf), briefRead(keys.length)) as Promise<(Value | undefined)[]>
     return this.#orMiss(
       values,
       keys.map(() => undefined)
@@ -67,19 +71,19 @@ export class KeyvStore extends EventEmitter<{ error: [unknown] }> {
   }
 
   async has(key: string): Promise<boolean> {
-    return this.#orMiss(this.#cache.has(this.#keyOf(key)), false)
+    return this.#orMiss(this.#cache.has(this.#keyOf(key), briefRead()), false)
   }
 
   async hasMany(keys: string[]): Promise<boolean[]> {
     const found = await this.#orMiss(
-      this.#cache.hasMany(keys.map(this.#keyOf)),
+      this.#cache.hasMany(keys.map(this.#keyOf), briefRead(keys.length)),
       keys.map(() => false)
     )
     return found.map(Boolean)
   }
 
   async set(key: string, value: unknown, ttlMs?: number): Promise<void> {
-    await this.#cache.set(this.#keyOf(key), value, lifetimeOf(ttlMs))
+    await briefWrite(this.#mesh, 'Keyv', this.#cache.set(this.#keyOf(key), value, lifetimeOf(ttlMs)))
   }
 
   async setMany(entries: { key: string; value: unknown; ttl?: number }[]): Promise<void> {

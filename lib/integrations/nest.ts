@@ -6,8 +6,9 @@
  * `CACHE_MANAGER`, `CacheInterceptor`, `@CacheKey` and `@CacheTTL` of `@nestjs/cache-manager` work as before. But `wrap`
  * calls its function once in the whole mesh, and not once in each process.
  *
- * Failures follow cache-manager. A read that fails is a miss. A write that fails rejects, because the old value may still
- * be there. If the mesh cannot answer, `wrap` calls its function, once at a time in each process.
+ * Failures follow cache-manager. A read that fails or is late is a miss, and a late `set` continues in the background. A
+ * write that fails rejects, because the old value may still be there. If the mesh cannot answer, `wrap` calls its
+ * function, once at a time in each process.
  */
 import { EventEmitter } from 'node:events'
 // Nest knows a provider by its class, so types alone would not do.
@@ -29,6 +30,7 @@ import { checkMesh } from './shared/check-mesh.ts'
 import { exactTtl } from './shared/exact-ttl.ts'
 import { addUser, leaveIfLast } from './shared/mesh-users.ts'
 import { shortKey } from './shared/short-key.ts'
+import { briefRead, briefWrite } from './shared/waiting.ts'
 
 /** Injects the mesh, for counters, topics and further caches: `@Inject(MESH) mesh: Mesh`. */
 export const MESH = 'CACHEMESH'
@@ -117,6 +119,7 @@ export class MeshCacheManager implements Cache {
   /** There is no Keyv behind this cache. */
   readonly stores: Cache['stores'] = []
   readonly #events = new EventEmitter()
+  readonly #mesh: Mesh
   readonly #cache: MeshCache<unknown>
   /** The versions of values that were refreshed, so that no process does it again. */
   readonly #refreshes: MeshCache<true, [key: string, version: string]>
@@ -130,6 +133,7 @@ export class MeshCacheManager implements Cache {
     checkMesh(mesh)
     const { codec, tags, loadTimeout = LIKE_CACHE_MANAGER.loadTimeout } = options
     const ttl = options.ttl === 0 || options.ttl === undefined ? 'forever' : options.ttl
+    this.#mesh = mesh
     this.#ttl = ttl
     this.#hasCodec = codec !== undefined
     const tagsOf: typeof tags = tags && ((value, key) => (isAnswer(value) ? [] : tags(value, key)))
@@ -138,10 +142,12 @@ export class MeshCacheManager implements Cache {
   }
 
   get = <T>(key: string): Promise<T | undefined> =>
-    this.#read('get', { key }, async () => (await this.#cache.get(shortKey(key))) as T | undefined)
+    this.#read('get', { key }, async () => (await this.#cache.get(shortKey(key), briefRead())) as T | undefined)
 
   mget = async <T>(keys: string[]): Promise<(T | undefined)[]> => {
-    const values = await this.#read('mget', { keys }, () => this.#cache.getMany(keys.map(shortKey)))
+    const values = await this.#read('mget', { keys }, () =>
+      this.#cache.getMany(keys.map(shortKey), briefRead(keys.length))
+    )
     return (values ?? keys.map(() => undefined)) as (T | undefined)[]
   }
 
@@ -242,13 +248,13 @@ export class MeshCacheManager implements Cache {
   }
 
   #entry(key: string): Promise<Entry<unknown> | undefined> {
-    return this.#read('ttl', { key }, () => this.#cache.getEntry(shortKey(key)))
+    return this.#read('ttl', { key }, () => this.#cache.getEntry(shortKey(key), briefRead()))
   }
 
   /** Undefined is a miss, as in cache-manager. */
   #put(key: string, value: unknown, ttl: number | undefined): Promise<unknown> {
     if (value === undefined) return this.#cache.delete(shortKey(key))
-    return this.#cache.set(shortKey(key), value, { ttl: this.#ttlOf(ttl, value) })
+    return briefWrite(this.#mesh, 'Nest', this.#cache.set(shortKey(key), value, { ttl: this.#ttlOf(ttl, value) }))
   }
 
   /** The last entry of a key counts. */

@@ -67,6 +67,16 @@ export function sessionStore<Base extends EventEmitter>(
   // A near copy would keep a session alive for a moment after the user has logged out.
   const sessions = mesh.cache<Json>(name, { ttl, backups: 1, backupAcks: 1, near: false, regions: 'copy' })
 
+  /**
+   * Nearly every request extends its session, so no response waits for that or fails with it. If the new time is lost,
+   * the session expires as the previous request has set it.
+   */
+  function extend(id: string, lifetime: Duration | 'forever'): void {
+    sessions
+      .touch(id, lifetime, { backupAcks: 0 })
+      .catch(error => mesh.reportFallback('a request has not extended its session', error))
+  }
+
   const store: SessionStore = {
     get: (id, callback) =>
       answer(callback, async () => {
@@ -87,18 +97,12 @@ export function sessionStore<Base extends EventEmitter>(
     compareAndSet: (id, generation, session, callback) =>
       answer(callback, async () => {
         const [text, lifetime] = [JSON.stringify(session), lifetimeOf(session, ttl)]
-        let isSame = false
-        const replace = (json: Json | undefined): string | undefined => {
-          const stored = json === undefined ? undefined : parse(json)
-          if (stored === undefined || generationOf(id, stored) !== generation)
-            throw Object.assign(new Error('The session was destroyed or regenerated meanwhile.'), { code: 'ENOENT' })
-          isSame = lifetime !== 0 && contentOf(stored) === contentOf(parse(text))
-          return isSame ? undefined : text
-        }
-        const options = lifetime === 0 ? { expiresAt: 0 } : { ttl: lifetime }
-        await sessions.update(id, replace, options).catch(unlessWritten)
+        // Most saves change only the expiry. A backup may answer this read, whereas `update` waits for the primary.
+        const stored = ofGeneration(id, generation, await sessions.get(id))
         // A write would win over an earlier logout in another region, or behind a split. A later expiry does not.
-        if (isSame) await sessions.touch(id, lifetime, { backupAcks: 0 })
+        if (lifetime !== 0 && contentOf(stored) === contentOf(parse(text))) return extend(id, lifetime)
+        const options = lifetime === 0 ? { expiresAt: 0 } : { ttl: lifetime }
+        await sessions.update(id, json => ofGeneration(id, generation, json) && text, options).catch(unlessWritten)
       }),
     destroy: (id, callback) => answer(callback, () => sessions.delete(id)),
     touch: (id, session, callback) =>
@@ -107,8 +111,7 @@ export function sessionStore<Base extends EventEmitter>(
         // A logout may change nothing but the cookie. Then `express-session` calls `touch`, and not `set`.
         if (lifetime === 0) await sessions.delete(id)
         else if (hasNewMaxAge(session)) await replaceIfThere(sessions, id, session).catch(unlessWritten)
-        // This happens in every request. If the new time is lost in a crash, the session expires a little earlier.
-        else await sessions.touch(id, lifetime, { backupAcks: 0 })
+        else extend(id, lifetime)
       }),
     all: callback =>
       answer(callback, async () => {
@@ -183,8 +186,11 @@ function contentOf(session: StoredSession): string {
   return JSON.stringify({ ...session, cookie })
 }
 
-function generationOf(id: string, session: StoredSession): string {
-  return session.__fastifySessionMetadata?.generation ?? id
+/** Parses a stored session, and fails as `@fastify/session` expects if it is missing or of another generation. */
+function ofGeneration(id: string, generation: string, json: Json | undefined): StoredSession {
+  const stored = json === undefined ? undefined : parse(json)
+  if (stored !== undefined && (stored.__fastifySessionMetadata?.generation ?? id) === generation) return stored
+  throw Object.assign(new Error('The session was destroyed or regenerated meanwhile.'), { code: 'ENOENT' })
 }
 
 /** `touch` changes only the time of the stored string, so the cookie in it may be older. */

@@ -12,6 +12,7 @@ import type { Driver, WatchEvent } from 'unstorage'
 import {
   type Cache,
   type CacheOptions,
+  type Duration,
   isMeshError,
   type Mesh,
   type MeshOptions,
@@ -33,6 +34,11 @@ export interface MeshDriverOptions extends Omit<CacheOptions<unknown, string>, O
   name: string
   /** How many seconds an item lives if it has no `ttl` of its own. Default for ever. */
   ttl?: number | undefined
+  /**
+   * How long a read may take before it rejects. Set it for a cache, such as that of Nitro, which then answers without the
+   * item. By default, a read waits as long as any call of the mesh, which suits sessions.
+   */
+  readTimeout?: Duration | undefined
   /** True tells `storage.watch` about changes in all processes. Each change then costs a message. Default false. */
   watch?: boolean | undefined
   /** Nitro passes the name of the driver too. */
@@ -56,7 +62,8 @@ export default function meshDriver(options: MeshDriverOptions): Driver {
   const tell = async (event: WatchEvent, key: string) => {
     if (options.watch) (await open()).changes.publish([event, shortKey(key)])
   }
-  const getItem = async (key: string) => textOf(await (await open()).items.get(shortKey(key)))
+  const reading = { timeout: options.readTimeout }
+  const getItem = async (key: string) => textOf(await (await open()).items.get(shortKey(key), reading))
   const setItem = async (key: string, value: unknown, lifetime?: Lifetime) => {
     await (await open()).items.set(shortKey(key), value, lifetimeOf(lifetime))
     await tell('update', key)
@@ -65,11 +72,14 @@ export default function meshDriver(options: MeshDriverOptions): Driver {
     name: 'cachemesh',
     flags: { ttl: true },
     options,
-    hasItem: async key => (await open()).items.has(shortKey(key)),
+    hasItem: async key => (await open()).items.has(shortKey(key), reading),
     getItem,
     getItemRaw: getItem,
     getItems: async wanted => {
-      const values = await (await open()).items.getMany(wanted.map(({ key }) => shortKey(key)))
+      const values = await (await open()).items.getMany(
+        wanted.map(({ key }) => shortKey(key)),
+        reading
+      )
       return wanted.map(({ key }, i) => ({ key, value: textOf(values[i]) }))
     },
     setItem,
@@ -131,7 +141,15 @@ async function metaOf(items: Cache<unknown>, key: string) {
   return { mtime: new Date(entry.writtenAt), ...(Number.isFinite(ttl) && { ttl }) }
 }
 
-async function openedFrom({ mesh: given, name, ttl, watch: _, driver: __, ...rest }: MeshDriverOptions) {
+async function openedFrom({
+  mesh: given,
+  name,
+  ttl,
+  watch: _,
+  driver: __,
+  readTimeout: ___,
+  ...rest
+}: MeshDriverOptions) {
   const mesh = 'leave' in given ? given : await sharedMesh(given)
   const items = mesh.cache<unknown>(name, { ...rest, ttl: ttl === undefined ? 'forever' : exactTtl(ttl * 1_000) })
   const opened = { mesh, items, changes: mesh.topic<Change>(`unstorage ${name}`) }

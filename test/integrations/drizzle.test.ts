@@ -221,7 +221,7 @@ describe('drizzleCache', () => {
     const { t, here } = await twoHosts(20)
     await t.until(here.mesh.leave())
     for (const name of ['milk', 'salt']) await run(t, here.db.insert(products).values({ name }))
-    expect(here.mesh.memberStats().warnings).toMatchObject([{ code: 'CACHEMESH_DRIZZLE' }])
+    expect(here.mesh.memberStats().warnings).toMatchObject([{ code: 'CACHEMESH_FALLBACK' }])
   })
 
   it.each([

@@ -6,7 +6,7 @@ import express from 'express'
 import { type Options, rateLimit, type Store } from 'express-rate-limit'
 import fastify from 'fastify'
 import * as flexible from 'rate-limiter-flexible'
-import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { createMesh, type Mesh } from '../../lib/index.ts'
 import { expressStore, fastifyStore, flexibleLimiter, nestStorage } from '../../lib/integrations/rate-limit.ts'
 import { cluster } from '../../lib/testing.ts'
@@ -121,12 +121,61 @@ describe('a store for express-rate-limit', () => {
     expect(await statuses(4, { limit: 2, store: expressStore(mesh, 'app') })).toEqual([200, 200, 429, 429])
   })
 
-  it('lets `passOnStoreError` decide if the mesh does not answer', async () => {
-    const store = () => expressStore(gone, 'app')
+  it('lets `passOnStoreError` decide if the mesh fails, without `localFallback`', async () => {
+    const store = () => expressStore(gone, 'app', { localFallback: false })
     const stores = [store(), store()]
     await gone.leave()
     expect(await statuses(1, { limit: 0, store: stores[0] as Store })).toEqual([500])
     expect(await statuses(1, { limit: 0, store: stores[1] as Store, passOnStoreError: true })).toEqual([200])
+  })
+})
+
+describe('the local counts of a store', () => {
+  /** A store whose mesh has counted two hits of Ann, and has then left. */
+  async function stranded() {
+    vi.useFakeTimers({ toFake: ['Date'] })
+    onTestFinished(() => void vi.useRealTimers())
+    const left = await createMesh({ name: 'limits-local', listen: false, log: false })
+    const [store, other] = [expressStore(left, 'api'), expressStore(left, 'login')]
+    await store.increment('ann')
+    const { resetTime } = await store.increment('ann')
+    await left.leave()
+    return { store, other, resetTime }
+  }
+
+  it('go on from the last count of the mesh, until its window is over', async () => {
+    const { store, other, resetTime } = await stranded()
+    const hits = await Promise.all([store.increment('ann'), store.increment('ann'), other.increment('ann')])
+    expect(hits).toMatchObject([{ totalHits: 3, resetTime }, { totalHits: 4, resetTime }, { totalHits: 1 }])
+    vi.setSystemTime(resetTime)
+    expect(await store.increment('ann')).toMatchObject({ totalHits: 1 })
+  })
+
+  it('can be taken back and reset, but `resetAll` reports that the mesh has failed', async () => {
+    const { store, other } = await stranded()
+    await store.decrement('ann')
+    expect(await store.get('ann')).toMatchObject({ totalHits: 1 })
+    await store.resetKey('ann')
+    expect(await store.get('ann')).toBeUndefined()
+    await Promise.all([store.increment('bob'), other.increment('bob')])
+    await expect(store.resetAll()).rejects.toThrow('has left')
+    expect([await store.get('bob'), await other.get('bob')]).toMatchObject([undefined, { totalHits: 1 }])
+  })
+
+  it('drop the clients that were seen least recently in a flood', { tags: ['long'] }, async () => {
+    const { store } = await stranded()
+    for (let i = 0; i < 1_000; i++) {
+      await store.increment(String(i).padEnd(5_000))
+      await store.increment('bob')
+    }
+    expect([await store.get('ann'), await store.get('bob')]).toMatchObject([undefined, { totalHits: 1_000 }])
+  })
+
+  it('hide no mistake of the application', async () => {
+    const store = expressStore(mesh, 'negative')
+    store.init({ windowMs: -1 })
+    await expect(store.increment('ann')).rejects.toMatchObject({ code: 'ERR_MESH_OPTION' })
+    expect(() => expressStore(mesh, 'api', { localFallback: 'no' as never })).toThrow('Expected localFallback')
   })
 })
 
@@ -161,11 +210,15 @@ describe('a store for @fastify/rate-limit', () => {
     expect(answers[3]?.ttl).toBeGreaterThan(0)
   })
 
-  it('lets `skipOnError` decide if the mesh does not answer', async () => {
+  it('lets `skipOnError` decide if the mesh fails, without `localFallback`', async () => {
     const left = await createMesh({ name: 'limits-left', listen: false })
-    const [strict, lenient] = [await application(left), await application(left, { skipOnError: true })]
+    const store = fastifyStore(left, 'shop', { localFallback: false })
+    const [strict, lenient] = [
+      await application(left, { store }),
+      await application(left, { store, skipOnError: true })
+    ]
     await left.leave()
-    expect([await strict('/'), await lenient('/')]).toEqual([500, 200])
+    expect([await strict('/'), await strict('/own'), await lenient('/')]).toEqual([500, 500, 200])
   })
 
   it('refuses windows that get longer, and limits without a name', async () => {
@@ -216,14 +269,13 @@ describe('a storage for @nestjs/throttler', () => {
     expect(await hit()).toEqual({ totalHits: 2, timeToExpire: 60, isBlocked: true, timeToBlockExpire: 60 })
   })
 
-  it('fails if the mesh does not answer, or lets requests through with `onError`', async () => {
-    const left = await createMesh({ name: 'limits-nest', listen: false })
-    const errors: unknown[] = []
-    const [strict, lenient] = [nestStorage(left, 'a'), nestStorage(left, 'a', { onError: error => errors.push(error) })]
+  it('blocks in its own process if the mesh fails, or fails too without `localFallback`', async () => {
+    const left = await createMesh({ name: 'limits-nest', listen: false, log: false })
+    const [strict, lenient] = [nestStorage(left, 'a', { localFallback: false }), nestStorage(left, 'a')]
     await left.leave()
     await expect(strict.increment('ann', MINUTE_MS, 1, 0, 'default')).rejects.toThrow('has left')
-    expect(await lenient.increment('ann', MINUTE_MS, 1, 0, 'default')).toMatchObject({ isBlocked: false })
-    expect(errors).toMatchObject([{ code: 'ERR_MESH_LEFT' }])
+    const hit = async () => (await lenient.increment('ann', MINUTE_MS, 1, 10 * MINUTE_MS, 'default')).isBlocked
+    expect([await hit(), await hit(), await hit()]).toEqual([false, true, true])
   })
 })
 
@@ -274,11 +326,11 @@ describe('a limiter of rate-limiter-flexible', () => {
     expect([await limiter.delete('ann'), await limiter.get('ann')]).toEqual([true, null])
   })
 
-  it('asks the `insuranceLimiter` if the mesh does not answer', async () => {
+  it('asks the `insuranceLimiter` if the mesh fails, without `localFallback`', async () => {
     const left = await createMesh({ name: 'limits-flexible', listen: false })
-    const plain = flexibleLimiter(flexible, left, options)
+    const plain = flexibleLimiter(flexible, left, { ...options, localFallback: false })
     const insuranceLimiter = new flexible.RateLimiterMemory(options)
-    const insured = flexibleLimiter(flexible, left, { ...options, insuranceLimiter })
+    const insured = flexibleLimiter(flexible, left, { ...options, localFallback: false, insuranceLimiter })
     await left.leave()
     await expect(plain.consume('ann')).rejects.toThrow('has left')
     expect(await insured.consume('ann')).toMatchObject({ consumedPoints: 1 })

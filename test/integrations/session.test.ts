@@ -283,7 +283,8 @@ describe('sessionStore', () => {
     const errors = await t.until(Promise.all(Array.from({ length: 50 }, (_, page) => save(page))))
     expect(errors.filter(Boolean)).toEqual([])
     const { local, primary } = (t.meshes[0] as Mesh).cache('sessions').stats().reads
-    expect(local + primary).toBeLessThan(100)
+    // Each save reads once to see whether the session has changed, and once for each attempt to write it.
+    expect(local + primary).toBeLessThan(50 * 3)
   })
 
   it('knows the logins and logouts of another region', async () => {
@@ -302,6 +303,14 @@ describe('sessionStore', () => {
     const { t, stores } = await startStores(34)
     await t.until(t.meshes[0]?.leave() as Promise<unknown>)
     await expect(call(t, done => stores[0]?.get('a', done))).rejects.toMatchObject({ code: 'ERR_MESH_LEFT' })
+  })
+
+  it('fails no request whose session cannot be extended, and warns', async () => {
+    const { t, stores } = await startStores(34)
+    const mesh = t.meshes[0] as Mesh
+    await t.until(mesh.leave())
+    await call(t, done => stores[0]?.touch('a', { cookie: {} }, done))
+    expect(mesh.memberStats().warnings).toMatchObject([{ code: 'CACHEMESH_FALLBACK' }])
   })
 
   it('extends the class that it gets, and refuses anything else', async () => {

@@ -13,6 +13,8 @@ export class Stats {
   readsHedgedTotal = 0
   /** Reads that were sent to a backup instead of the primary of the key, which was unreachable or silent. */
   failoversTotal = 0
+  /** Failed or late calls whose caller went on without the mesh, such as a rate limiter that counted in its process. */
+  fallbacksTotal = 0
   /** Writes sent again, because a link was lost, no answer came, or the key had another primary. */
   writesResentTotal = 0
   /** Writes of other members that were received again. They were not applied a second time. */

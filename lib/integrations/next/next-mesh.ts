@@ -3,6 +3,7 @@
  * renders the page without the cache.
  */
 import { type Cache, isMeshError, type Mesh, type SetOptions } from '../../index.ts'
+import { within } from '../shared/waiting.ts'
 import { Revalidations } from './revalidations.ts'
 
 const WAIT_MS_MAX = 1_000
@@ -18,14 +19,6 @@ export async function replace<T>(cache: Cache<T>, key: string, value: T, options
     if (isMeshError(error, 'ERR_MESH_VALUE') || isMeshError(error, 'ERR_MESH_VALUE_TOO_LARGE')) await cache.delete(key)
     throw error
   }
-}
-
-/** The result of the work, or undefined if the time is up first. */
-export function within<T>(ms: number, work: Promise<T>): Promise<T | undefined> {
-  return new Promise((resolve, reject) => {
-    const timer = setTimeout(() => resolve(undefined), ms).unref()
-    void work.then(resolve, reject).finally(() => clearTimeout(timer))
-  })
 }
 
 export interface Joined {
@@ -58,13 +51,15 @@ export class NextMesh {
     return this.#joined
   }
 
-  /** Returns undefined, like a miss, if the work fails or takes too long. */
-  read<T>(work: (joined: Joined) => Promise<T>): Promise<T | undefined> {
-    return within(WAIT_MS_MAX, this.write(work))
+  /**
+   * Returns undefined, like a miss, if the work fails or takes too long. Late work continues in the background. Next
+   * waits for a write before it sends the page, so writes have this limit too.
+   */
+  attempt<T>(work: (joined: Joined) => Promise<T>): Promise<T | undefined> {
+    return within(WAIT_MS_MAX, this.#orWarn(work))
   }
 
-  /** Waits for the work to complete. A failure costs only the cached value. */
-  async write<T>(work: (joined: Joined) => Promise<T>): Promise<T | undefined> {
+  async #orWarn<T>(work: (joined: Joined) => Promise<T>): Promise<T | undefined> {
     try {
       return await work(await this.joined())
     } catch (error) {

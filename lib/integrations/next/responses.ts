@@ -58,7 +58,7 @@ export function responseHandler(mesh: NextMesh): ResponseHandler {
       const shell = context.isFallback ? await built?.() : undefined
       if (shell?.value?.html === '') return neverOld(shell)
       const storedKey = this.#keyOf(key, context.kind === 'FETCH')
-      const usable = await mesh.read(joined => usableResponse(joined, storedKey, context, built))
+      const usable = await mesh.attempt(joined => usableResponse(joined, storedKey, context, built))
       return usable ?? null
     }
 
@@ -68,7 +68,7 @@ export function responseHandler(mesh: NextMesh): ResponseHandler {
       const beganAt = this.#askedAt.get(key) ?? this.#madeAt
       this.#askedAt.delete(key)
       const response = { value, lastModified: nowMs(), ...(cacheControl && { cacheControl }) }
-      await mesh.write(async joined => {
+      await mesh.attempt(async joined => {
         const known = joined.revalidations.knownSince(tagsOf(value, { tags }), beganAt)
         await replace(
           responsesOf(joined),
@@ -80,7 +80,7 @@ export function responseHandler(mesh: NextMesh): ResponseHandler {
       // The new page may be evicted, and that of the build must not come back then. Only `pages/` has the value null.
       const asRead = { ...context, kind: value?.kind ?? 'PAGES' }
       if (this.#build.has(asRead) && (await this.#build.page(key, asRead)))
-        await mesh.write(({ revalidations }) => revalidations.add([storedKey]))
+        await mesh.attempt(({ revalidations }) => revalidations.add([storedKey]))
     }
 
     async revalidateTag(tags: string | readonly string[], durations?: Durations): Promise<void> {

@@ -3,7 +3,8 @@
  * process has rendered is there for all of them.
  */
 import { shortKey } from '../shared/short-key.ts'
-import { type Joined, type NextMesh, replace, within } from './next-mesh.ts'
+import { within } from '../shared/waiting.ts'
+import { type Joined, type NextMesh, replace } from './next-mesh.ts'
 import type { Durations, KnownRevalidations } from './revalidations.ts'
 import { ttlOf } from './times.ts'
 
@@ -42,7 +43,7 @@ export function useCacheHandler(mesh: NextMesh): UseCacheHandler {
     async get(key, softTags) {
       const entry = pending.get(key)
       if (entry !== undefined) await within(RENDER_MS_MAX, entry.rendering)
-      return mesh.read(async joined => {
+      return mesh.attempt(async joined => {
         await entry?.storing
         return usable(joined, key, softTags)
       })
@@ -86,7 +87,7 @@ async function usable(joined: Joined, key: string, softTags: string[]): Promise<
 async function store(mesh: NextMesh, key: string, entry: StoredEntry | undefined): Promise<void> {
   // Next never asks for an entry that expires at once.
   if (entry === undefined || entry.expire <= 0) return
-  await mesh.write(async joined => {
+  await mesh.attempt(async joined => {
     const known = joined.revalidations.knownSince(entry.tags, entry.timestamp)
     await replace(entriesOf(joined), shortKey(key), { ...entry, known }, { ttl: ttlOf(entry.expire) })
   })

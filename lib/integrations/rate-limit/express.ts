@@ -3,25 +3,24 @@
  *
  *   rateLimit({ limit: 100, windowMs: 60_000, store: expressStore(mesh, 'api') })
  *
- * It cannot be shut down, because the mesh belongs to the application. If the mesh does not answer, the call fails, and
- * the limiter's option passOnStoreError decides what becomes of the request.
+ * It cannot be shut down, because the mesh belongs to the application.
  */
 import type { Count, Mesh } from '../../index.ts'
-import { Hits } from './hits.ts'
+import { Hits, type RateLimitOptions } from './hits.ts'
 
 /** The default of both limiters. */
 const WINDOW_MS = 60_000
 
 /** Returns a store for one limiter. Limiters with the same `name` share their counts, in all processes of the mesh. */
-export function expressStore(mesh: Mesh, name: string) {
-  const hits = new Hits(mesh, name)
+export function expressStore(mesh: Mesh, name: string, options?: RateLimitOptions) {
+  const hits = new Hits(mesh, name, options)
   let windowMs = WINDOW_MS
   return {
     /** The limiter warns if one request is counted twice under the same prefix. */
     prefix: name,
     localKeys: false,
-    init(options: { readonly windowMs: number }): void {
-      windowMs = options.windowMs
+    init(limit: { readonly windowMs: number }): void {
+      windowMs = limit.windowMs
     },
     async get(key: string): Promise<HitInfo | undefined> {
       const count = await hits.get(key)

@@ -3,11 +3,10 @@
  *
  *   await app.register(rateLimit, { max: 100, timeWindow: '1 minute', store: fastifyStore(mesh, 'api') })
  *
- * A route with a limit of its own gets counts of its own. If the mesh does not answer, the call fails, and the plugin's
- * option skipOnError decides what becomes of the request.
+ * A route with a limit of its own gets counts of its own.
  */
 import type { Count, Mesh } from '../../index.ts'
-import { Hits, msLeft } from './hits.ts'
+import { Hits, msLeft, type RateLimitOptions } from './hits.ts'
 
 type Answer = (error: Error | null, result?: { current: number; ttl: number }) => void
 
@@ -31,8 +30,8 @@ interface LimitOptions {
 }
 
 /** Returns the class that the plugin wants. Limits with the same `name` share their counts, in all processes. */
-export function fastifyStore(mesh: Mesh, name: string): FastifyStoreClass {
-  const hits = new Hits(mesh, name)
+export function fastifyStore(mesh: Mesh, name: string, storeOptions?: RateLimitOptions): FastifyStoreClass {
+  const hits = new Hits(mesh, name, storeOptions)
   return class MeshStore implements FastifyStore {
     constructor(options: LimitOptions) {
       refuseLongerWindows(options)
@@ -51,7 +50,7 @@ export function fastifyStore(mesh: Mesh, name: string): FastifyStoreClass {
     }
 
     child(options: LimitOptions): FastifyStore {
-      const Store = options.store ?? fastifyStore(mesh, `${name} ${routeOf(options)}`)
+      const Store = options.store ?? fastifyStore(mesh, `${name} ${routeOf(options)}`, storeOptions)
       return new Store(options)
     }
   }

@@ -4,11 +4,11 @@
  *   import * as flexible from 'rate-limiter-flexible'
  *   const logins = flexibleLimiter(flexible, mesh, { keyPrefix: 'login', points: 5, duration: 60, blockDuration: 900 })
  *
- * The package is an argument, because a limiter must extend its base class. If the mesh does not answer, the call fails,
- * or the insuranceLimiter of the options takes over.
+ * The package is an argument, because a limiter must extend its base class. Its insuranceLimiter takes over only with
+ * `localFallback: false`, because otherwise no call fails.
  */
 import type { Count, Mesh } from '../../index.ts'
-import { Hits, msLeft } from './hits.ts'
+import { Hits, msLeft, type RateLimitOptions } from './hits.ts'
 
 interface Flexible<Options, Limiter> {
   /** The package has it only as a type. */
@@ -25,17 +25,15 @@ type Base = new (options: object) => { readonly points: number }
 export function flexibleLimiter<Options extends object, Limiter>(
   flexible: Flexible<Options, Limiter>,
   mesh: Mesh,
-  options: Omit<Options, 'storeClient'>
+  options: Omit<Options, 'storeClient'> & RateLimitOptions
 ): Limiter {
-  const hits = new Hits(mesh, 'flexible')
+  const hits = new Hits(mesh, 'flexible', options)
 
   /** The package prescribes the names of the methods. */
   class RateLimiterMesh extends (Object.getPrototypeOf(flexible.RateLimiterRedis) as Base) {
     async _upsert(key: string, points: number, durationMs: number, replaces: boolean): Promise<Count> {
-      const window = durationMs > 0 ? durationMs : 'forever'
-      if (!replaces) return hits.add(key, points, window)
-      await hits.set(key, points, window)
-      return { value: points, expiresAt: window === 'forever' ? Number.POSITIVE_INFINITY : Date.now() + window }
+      const windowMs = durationMs > 0 ? durationMs : Number.POSITIVE_INFINITY
+      return replaces ? hits.set(key, points, windowMs) : hits.add(key, points, windowMs)
     }
 
     async _get(key: string): Promise<Count | null> {

@@ -1,71 +1,144 @@
 /**
  * The hits that a rate limiter has counted. All limiters of a mesh share one counter, and the name of a limiter begins
  * its keys. So two limiters can count the same address.
+ *
+ * A limiter stands in front of every request, so it must not fail or stall with the mesh. A call that the mesh does not
+ * answer in time is answered from `LocalCounts`, unless the application has switched that off.
  */
-import type { Count, Counter, Duration, Mesh } from '../../index.ts'
+import { type CallOptions, type Count, type Counter, type Duration, isMeshError, type Mesh } from '../../index.ts'
 import { checkMesh } from '../shared/check-mesh.ts'
 import { exactTtl } from '../shared/exact-ttl.ts'
 import { shortKey } from '../shared/short-key.ts'
+import { type CountKey, LocalCounts } from './local-counts.ts'
+
+export interface RateLimitOptions {
+  /**
+   * True counts in this process while the mesh fails, or takes longer than 200 ms. False waits for the mesh, and fails
+   * if it does not answer. Use false where a limit must hold for all processes together, as for logins. Default true.
+   */
+  readonly localFallback?: boolean | undefined
+}
+
+/** A request that begins a block makes two calls, and still waits for less than half a second. */
+const BRIEFLY: CallOptions = { timeout: '200ms' }
+/** With these errors the call itself is wrong, and a fallback would hide that. */
+const MISTAKES = ['ERR_MESH_OPTION', 'ERR_MESH_KEY', 'ERR_MESH_VALUE'] as const
+
+type MeshCall<C> = (options?: CallOptions) => Promise<C>
+type LocalCall<C> = (local: LocalCounts) => C
 
 export class Hits {
-  readonly #counter: Counter<string[]>
+  readonly #mesh: Mesh
+  readonly #counter: Counter<CountKey>
   readonly #limiter: string
+  /** Undefined without `localFallback`. */
+  readonly #local: LocalCounts | undefined
 
-  constructor(mesh: Mesh, limiter: string) {
+  constructor(mesh: Mesh, limiter: string, { localFallback = true }: RateLimitOptions = {}) {
     checkMesh(mesh)
     if (typeof limiter !== 'string' || limiter === '') {
       throw new TypeError(
         `Expected the name of a rate limiter to be a string, got ${JSON.stringify(limiter)}. Write expressStore(mesh, 'api'), for example. Limiters with the same name share their counts.`
       )
     }
+    if (typeof localFallback !== 'boolean') {
+      throw new TypeError(
+        `Expected localFallback to be true or false, got ${JSON.stringify(localFallback)}. Write { localFallback: false } for a limiter that fails when the mesh does.`
+      )
+    }
+    this.#mesh = mesh
     this.#limiter = limiter
+    this.#local = localFallback ? LocalCounts.of(mesh) : undefined
     // Each window has the length that its limiter gives to `add`, so this one is never used.
     this.#counter = mesh.counter('rate-limits', { ttl: '1m' })
   }
 
-  /** Counts `by` hits. The window begins with the first hit of a key, and no later one extends it. */
-  add(key: string, by: number, window: Duration | 'forever'): Promise<Count> {
+  /** Counts `by` hits. The window begins with the first hit of a key, and no later one extends it. It may be infinite. */
+  async add(client: string, by: number, windowMs: number): Promise<Count> {
     // Applications switch a limiter off in this way.
-    if (window === 0) return Promise.resolve({ value: by, expiresAt: Date.now() })
-    return this.#counter.add(this.#keyOf(key), by, { ttl: ttlOf(window) })
+    if (windowMs === 0) return { value: by, expiresAt: Date.now() }
+    const key = this.#keyOf(client)
+    return this.#change(
+      key,
+      options => this.#counter.add(key, by, { ...options, ttl: ttlOf(windowMs) }),
+      local => local.add(key, by, windowMs)
+    )
   }
 
   /** Replaces the hits of a key, and begins a new window. */
-  set(key: string, hits: number, window: Duration | 'forever'): Promise<void> {
-    return this.#counter.set(this.#keyOf(key), hits, { ttl: ttlOf(window) })
+  set(client: string, hits: number, windowMs: number): Promise<Count> {
+    const key = this.#keyOf(client)
+    const count = (): Count => ({ value: hits, expiresAt: Date.now() + windowMs })
+    return this.#change(
+      key,
+      options => this.#counter.set(key, hits, { ...options, ttl: ttlOf(windowMs) }).then(count),
+      local => local.set(key, count())
+    )
   }
 
   /** Takes one hit back, but never more than there are. */
-  async takeBack(key: string): Promise<Count | undefined> {
-    const count = await this.get(key)
+  async takeBack(client: string): Promise<Count | undefined> {
+    const count = await this.get(client)
     if (count === undefined || count.value <= 0) return count
     // If the window has just expired, this begins a count of -1. It must not give the next window a free hit.
-    const rest = await this.add(key, -1, '1ms')
+    const rest = await this.add(client, -1, 1)
     // Another call may have taken the last hit meanwhile.
-    return rest.value < 0 ? this.add(key, 1, '1ms') : rest
+    return rest.value < 0 ? this.add(client, 1, 1) : rest
   }
 
-  get(key: string): Promise<Count | undefined> {
-    return this.#counter.getEntry(this.#keyOf(key))
+  /** It leaves the local count alone. A mesh that refuses to count a key may still report that it has no count. */
+  get(client: string): Promise<Count | undefined> {
+    const key = this.#keyOf(client)
+    return this.#call(
+      options => this.#counter.getEntry(key, options),
+      local => local.get(key)
+    )
   }
 
-  reset(key: string): Promise<void> {
-    return this.#counter.reset(this.#keyOf(key))
+  async reset(client: string): Promise<void> {
+    const key = this.#keyOf(client)
+    await this.#change(
+      key,
+      options => this.#counter.reset(key, options).then(() => undefined),
+      local => local.set(key, undefined)
+    )
   }
 
+  /** This is an operator's call and not part of a request. So it has no fallback: its caller must know if it fails. */
   resetAll(): Promise<void> {
+    this.#local?.clear(this.#limiter)
     return this.#counter.clear({ prefix: [this.#limiter] })
   }
 
+  /** Changes the count of a key. The answer of the mesh is remembered, in case the next call fails. */
+  #change<C extends Count | undefined>(key: CountKey, inMesh: MeshCall<C>, inProcess: LocalCall<C>): Promise<C> {
+    return this.#call(async options => {
+      const count = await inMesh(options)
+      this.#local?.set(key, count)
+      return count
+    }, inProcess)
+  }
+
+  async #call<C>(inMesh: MeshCall<C>, inProcess: LocalCall<C>): Promise<C> {
+    if (this.#local === undefined) return inMesh()
+    try {
+      return await inMesh(BRIEFLY)
+    } catch (error) {
+      if (!isMeshError(error) || MISTAKES.some(code => code === error.code)) throw error
+      this.#mesh.reportFallback(`the rate limiter '${this.#limiter}' counts in this process`, error)
+      return inProcess(this.#local)
+    }
+  }
+
   /** In JavaScript, the key of a limiter is often the number of a user. */
-  #keyOf(key: string): string[] {
-    return [this.#limiter, shortKey(String(key))]
+  #keyOf(client: string): CountKey {
+    return [this.#limiter, shortKey(String(client))]
   }
 }
 
 /** The mesh refuses a negative window. */
-function ttlOf(window: Duration | 'forever'): Duration | 'forever' {
-  return typeof window === 'number' && window > 0 ? exactTtl(window) : window
+function ttlOf(windowMs: number): Duration | 'forever' {
+  return windowMs > 0 ? exactTtl(windowMs) : windowMs
 }
 
 /** The clocks of two machines differ, so a window that runs may seem to be over. */

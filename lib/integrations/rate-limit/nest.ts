@@ -7,15 +7,7 @@
  * anew after the block.
  */
 import type { Count, Mesh } from '../../index.ts'
-import { Hits, msLeft } from './hits.ts'
-
-export interface NestStorageOptions {
-  /**
-   * Lets requests through while the mesh does not answer, and gets the error. The throttler has no option for that.
-   * Without `onError`, such requests fail.
-   */
-  readonly onError?: (error: unknown) => void
-}
+import { Hits, msLeft, type RateLimitOptions } from './hits.ts'
 
 interface ThrottlerRecord {
   totalHits: number
@@ -27,38 +19,28 @@ interface ThrottlerRecord {
 
 /** The count of a blocked client. No window reaches it, and it leaves room for the hits during the block. */
 const BLOCKED = 2 ** 52
-const UNCOUNTED: ThrottlerRecord = { totalHits: 0, timeToExpire: 0, isBlocked: false, timeToBlockExpire: 0 }
 
 /** Returns the storage of an application. Applications with the same `name` share their counts. */
-export function nestStorage(mesh: Mesh, name: string, { onError }: NestStorageOptions = {}) {
-  const hits = new Hits(mesh, name)
+export function nestStorage(mesh: Mesh, name: string, options?: RateLimitOptions) {
+  const hits = new Hits(mesh, name, options)
 
   async function hit(key: string, windowMs: number, limit: number, blockMs: number): Promise<ThrottlerRecord> {
     const count = await hits.add(key, 1, windowMs)
     if (count.value >= BLOCKED) return blocked(limit, secondsLeft(count))
-    if (count.value <= limit) return { ...UNCOUNTED, totalHits: count.value, timeToExpire: secondsLeft(count) }
+    if (count.value <= limit) return allowed(count)
     if (blockMs <= 0) return blocked(limit, secondsLeft(count))
     await hits.set(key, BLOCKED, blockMs)
     return blocked(limit, Math.ceil(blockMs / 1_000))
   }
 
   return {
-    async increment(
-      key: string,
-      windowMs: number,
-      limit: number,
-      blockMs: number,
-      throttler: string
-    ): Promise<ThrottlerRecord> {
-      try {
-        return await hit(`${throttler} ${key}`, windowMs, limit, blockMs)
-      } catch (error) {
-        if (onError === undefined) throw error
-        onError(error)
-        return UNCOUNTED
-      }
-    }
+    increment: (key: string, windowMs: number, limit: number, blockMs: number, throttler: string) =>
+      hit(`${throttler} ${key}`, windowMs, limit, blockMs)
   }
+}
+
+function allowed(count: Count): ThrottlerRecord {
+  return { totalHits: count.value, timeToExpire: secondsLeft(count), isBlocked: false, timeToBlockExpire: 0 }
 }
 
 function blocked(limit: number, seconds: number): ThrottlerRecord {

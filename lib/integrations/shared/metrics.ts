@@ -89,6 +89,11 @@ export const METRICS: readonly Metric[] = [
     'Loads for reads that the mesh did not answer.',
     'Rises steadily: processes stop for long, and others ask the database for their keys. Give them more CPU.'
   ),
+  ofMember(
+    'fallbacksTotal',
+    'Failed or late calls whose caller went on without the mesh.',
+    'Rises for more than a minute: rate limits may count for each process alone. `CACHEMESH_FALLBACK` in the logs says what is affected, and why.'
+  ),
   {
     name: 'cachemesh_call_duration_seconds',
     help: 'Time that other members took to answer, without waits for loads.',
