@@ -13,14 +13,14 @@ import { type CountKey, LocalCounts } from './local-counts.ts'
 
 export interface RateLimitOptions {
   /**
-   * True counts in this process while the mesh fails, or takes longer than 200 ms. False waits for the mesh, and fails
+   * True counts in this process while the mesh fails, or takes longer than 150 ms. False waits for the mesh, and fails
    * if it does not answer. Use false where a limit must hold for all processes together, as for logins. Default true.
    */
   readonly localFallback?: boolean | undefined
 }
 
-/** A request that begins a block makes two calls, and still waits for less than half a second. */
-const BRIEFLY: CallOptions = { timeout: '200ms' }
+/** One operation of a limiter makes up to three calls, and still waits for less than half a second. */
+const BRIEFLY: CallOptions = { timeout: '150ms' }
 /** With these errors the call itself is wrong, and a fallback would hide that. */
 const MISTAKES = ['ERR_MESH_OPTION', 'ERR_MESH_KEY', 'ERR_MESH_VALUE'] as const
 
