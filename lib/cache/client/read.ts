@@ -291,6 +291,8 @@ export class Read implements OpenRead {
     if (this.#leftMs === 0) return this.#meshFailed(this.#noPrimary())
     const { topology } = this.#deps
     if (topology.state === 'left') return this.#meshFailed(topology.leftError())
+    // The read may have begun before this member noticed that it is on the smaller side of a split.
+    if (!topology.hearsEnough()) return this.#failed(topology.tooFewMembers())
     // Looked up again, because another member may have become primary while backups were asked.
     const primary = topology.primaryOf(this.partition)
     if (primary === undefined || !topology.isReachable(primary))

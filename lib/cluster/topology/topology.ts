@@ -55,7 +55,7 @@ export class Topology {
   /** Throws if this member has left or sees too few others. It runs for every call, so it is short enough to be inlined. */
   checkServing(): void {
     this.checkOpen()
-    if (!this.hearsEnough()) throw this.#tooFewMembers()
+    if (!this.hearsEnough()) throw this.tooFewMembers()
   }
 
   /** Throws if this member has left. */
@@ -98,7 +98,7 @@ export class Topology {
     return this.#membership.peers.membersHeard(this.#deps.clock.monotonic(), this.#partitionMap.view)
   }
 
-  #tooFewMembers(): MeshError {
+  tooFewMembers(): MeshError {
     const { minMembers, mesh } = this.#deps
     return new MeshError(
       'ERR_MESH_MIN_MEMBERS',

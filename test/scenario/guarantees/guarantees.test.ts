@@ -98,7 +98,6 @@ const ROWS: readonly Row[] = [
     inject: t => split(t, '20s'),
     options: { minMembers: 2 },
     mayRemain: (damage, fault) => wasNotReplicated(damage, fault) || wasWrittenBeforeRefusal(damage, fault),
-    mayRead: ({ kind, read }, fault) => kind === 'lost' && beganBeforeRefusal(read, fault),
     mayFail: isOfSmallerSide,
     waitMsMax: DEADLINE_MS
   },
