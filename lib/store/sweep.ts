@@ -90,7 +90,8 @@ export class Sweep {
 
   /** The record is covered, and will leave no tombstone of its own. */
   willBePurged(id: number): boolean {
-    return this.isCovered(id) && this.#leftUntilMs(id) === undefined
+    const range = this.#tombstoneOver(id)
+    return range !== undefined && this.#leftUntilMs(id, range) === undefined
   }
 
   #tombstoneOver(id: number, nowMs?: number): RangeTombstone | undefined {
@@ -101,27 +102,30 @@ export class Sweep {
   }
 
   /** When the tombstone expires that a covered record leaves. Undefined if it leaves none. */
-  #leftUntilMs(id: number): number | undefined {
+  #leftUntilMs(id: number, range: RangeTombstone): number | undefined {
     const { records, nowMs } = this.#index
-    const range = this.#tombstoneOver(id)
-    return range && records.hasSpace() ? this.#tombstones.leftUntilMs(range, records.stampOf(id), nowMs) : undefined
+    return records.hasSpace() ? this.#tombstones.leftUntilMs(range, records.stampOf(id), nowMs) : undefined
   }
 
   /** Returns the id. If the record is covered, it is removed, and the result is `NO_RECORD`. Its tombstone may stay. */
   dropIfCovered(id: number): number {
-    if (!this.isCovered(id)) return id
+    const range = this.#tombstoneOver(id)
+    return range === undefined ? id : this.#drop(id, range)
+  }
+
+  #drop(id: number, range: RangeTombstone): number {
     const { records } = this.#index
     const [partition, position] = [records.partitionOf(id), records.rows.positionOf(id)]
     const isLate = !this.isCovered(id, this.#index.nowMs)
     const usage = this.#index.usageOf(id)
-    const name = { namespace: usage.name, key: records.key(id) }
     const purge = { namespace: usage.name, stamp: records.stampOf(id), backups: records.backupsOf(id) }
-    const untilMs = this.#leftUntilMs(id)
+    const untilMs = this.#leftUntilMs(id, range)
     if (untilMs !== undefined) {
       this.#evictor.invalidate(usage, id, untilMs)
       this.#evictor.listener.cleared(partition, position, { ...purge, stamp: VOID_STAMP }, isLate)
       return id
     }
+    const name = { namespace: usage.name, key: records.key(id) }
     const wasValue = !this.#index.isTombstone(id)
     const isRemoved = this.#evictor.drop(usage, id)
     if (isRemoved) this.#evictor.listener.vanished(name, partition, position)
@@ -149,8 +153,11 @@ export class Sweep {
       if (rows.getDouble(this.#row, EXPIRES_AT) <= nowMs) {
         this.#evictor.expire(this.#index.usageOf(this.#row), this.#row, nowMs)
         expired++
-      } else if (this.isCovered(this.#row)) {
-        this.dropIfCovered(this.#row)
+        continue
+      }
+      const range = this.#tombstoneOver(this.#row)
+      if (range !== undefined) {
+        this.#drop(this.#row, range)
         covered++
       } else if (this.#index.reorder(this.#row)) reordered++
       else if (this.#row > lastKeptRow) this.#index.move(this.#row)
