@@ -6,6 +6,7 @@
  * Triggers note each change in a small table. `npx cachemesh postgres products` prints their SQL. One member of the mesh
  * reads the notes, and drops the values of these rows in all members.
  */
+import { inspect } from 'node:util'
 import { type Duration, type Mesh, MeshError } from '../index.ts'
 import type { PostgresClient } from './postgres/connection.ts'
 import { Follower } from './postgres/follower.ts'
@@ -41,9 +42,26 @@ export interface PostgresOptions {
 /** The processes that do not read hear once a second how far the reader is. */
 const MAX_LAG_MS_MIN = 10_000
 
+/** It outlasts the takeover from a reader that hangs. */
+const CAUGHT_UP_TIMEOUT = '10s'
+/** The longest delay of a timer in Node. */
+const TIMEOUT_MS_MAX = 2 ** 31 - 1
+
+export interface CaughtUpOptions {
+  /** How long to wait before the call fails with `ERR_MESH_TIMEOUT`. Default '10s'. */
+  readonly timeout?: Duration | undefined
+}
+
 export interface Following {
   /** For how long the mesh may not have heard of changes, in milliseconds. Normally it is below a second or two. */
   readonly lagMs: number
+  /**
+   * Resolves when all changes that were committed before the call have been invalidated in this region. Await it between
+   * a write and a read that must see the write. It works in any process, and usually takes one polling interval of 25 ms.
+   *
+   * @example await following.caughtUp()
+   */
+  caughtUp(options?: CaughtUpOptions): Promise<void>
   /** Stops reading changes in this process. `mesh.leave()` does so too. */
   stop(): Promise<void>
 }
@@ -59,13 +77,34 @@ export async function followPostgres(mesh: Mesh, options: PostgresOptions): Prom
   if (typeof connect !== 'function') throw wrong('connect to be a function', connect)
   const followed = Object.entries(tables ?? {})
   if (followed.length === 0) throw wrong('tables to name at least one table', tables)
-  const maxLagMs = typeof maxLag === 'number' ? maxLag : (msOf(maxLag) ?? 0)
+  const maxLagMs = durationMsOf(maxLag)
   if (!(maxLagMs >= MAX_LAG_MS_MIN)) throw wrong("maxLag to be at least '10s'", maxLag)
   if (typeof name !== 'string') throw wrong('name to be a string', name)
   const targets = followed.map(([table, each]) => [table, targetsOf(table, each)] as const)
   const follower = new Follower(mesh, { name, connect, tables: new Map(targets), maxLagMs })
   await follower.start()
-  return follower
+  return {
+    get lagMs() {
+      return follower.lagMs
+    },
+    caughtUp: async options => follower.caughtUp(timeoutMsOf(options)),
+    stop: () => follower.stop()
+  }
+}
+
+function timeoutMsOf(options: CaughtUpOptions = {}): number {
+  const isObject = typeof options === 'object' && options !== null
+  const timeoutMs = isObject ? durationMsOf(options.timeout ?? CAUGHT_UP_TIMEOUT) : Number.NaN
+  if (timeoutMs > 0 && timeoutMs <= TIMEOUT_MS_MAX) return timeoutMs
+  throw new MeshError(
+    'ERR_MESH_OPTION',
+    `Expected the options of caughtUp to have a timeout above 0 and up to '24d', got ${inspect(options)}. Write caughtUp({ timeout: '2s' }).`
+  )
+}
+
+/** NaN if it is no duration. */
+function durationMsOf(duration: Duration): number {
+  return typeof duration === 'number' ? duration : (msOf(duration) ?? Number.NaN)
 }
 
 function wrong(expected: string, given: unknown): MeshError {

@@ -63,6 +63,11 @@ const commands = {
     while ((await products.get(id)) !== price) await sleep(1)
     return performance.timeOrigin + performance.now()
   },
+  /** Reads a price after all committed changes are invalidated. */
+  async priceWhenCaughtUp(id: string): Promise<number | null> {
+    await following.caughtUp({ timeout: '60s' })
+    return products.get(id)
+  },
   async lagMs(): Promise<number> {
     return following.lagMs
   },

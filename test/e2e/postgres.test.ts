@@ -9,9 +9,9 @@ import { join, resolve } from 'node:path'
 import { promisify } from 'node:util'
 import pg from 'pg'
 import postgres from 'postgres'
-import { afterAll, beforeAll, beforeEach, describe, expect, it, onTestFinished } from 'vitest'
+import { afterAll, beforeAll, beforeEach, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { createMesh } from '../../lib/index.ts'
-import { type Change, type Place, placeNow, readChanges } from '../../lib/integrations/postgres/changes.ts'
+import { CHANGES_MAX, type Change, type Place, placeNow, readChanges } from '../../lib/integrations/postgres/changes.ts'
 import { Connection } from '../../lib/integrations/postgres/connection.ts'
 import { triggersOf } from '../../lib/integrations/postgres/triggers.ts'
 import { followPostgres, setupSql } from '../../lib/integrations/postgres.ts'
@@ -37,6 +37,25 @@ describe('a shop whose prices are in PostgreSQL', () => {
   beforeEach(({ skip }) => skip(POSTGRES_BIN === undefined, WITHOUT))
 
   afterAll(() => shop?.end())
+
+  it('reads no old row after caughtUp, in any process', async () => {
+    for (const [i, id] of shop.ids.slice(0, 100).entries()) {
+      await Promise.all(shop.members.map(member => member.ask('prices', [id])))
+      await shop.query(`UPDATE products SET price = ${i + 1} WHERE id = ${id}`)
+      const prices = await Promise.all(shop.members.map(member => member.ask('priceWhenCaughtUp', id)))
+      expect(prices).toEqual(shop.members.map(() => i + 1))
+    }
+  })
+
+  it('catches up although the reader has just been killed', async () => {
+    const { member: reader } = await shop.reader()
+    shop.members.splice(shop.members.indexOf(reader), 1)
+    await Promise.all(shop.members.map(member => member.ask('prices', ['500'])))
+    await reader.kill()
+    await shop.query('UPDATE products SET price = 77 WHERE id = 500')
+    expect(await Promise.all(shop.members.map(member => member.ask('priceWhenCaughtUp', '500')))).toEqual([77, 77])
+    await shop.startMember()
+  })
 
   it('has no old row after long transactions, killed readers, cut connections and a crash of the server', async () => {
     const history = await runHistory(shop, HISTORY_MS)
@@ -80,7 +99,8 @@ describe('a shop whose prices are in PostgreSQL', () => {
     let place = await placeNow(connection)
     const read = async (): Promise<number[]> => {
       const changes: Change[] = []
-      place = (await readChanges(connection, place, async page => void changes.push(...page))) as Place
+      const handler = { onChanges: async (page: readonly Change[]) => void changes.push(...page), onBulk: vi.fn() }
+      place = (await readChanges(connection, place, ['public.sales'], handler)) as Place
       return changes.map(({ new_key }) => Number(new_key[0]))
     }
     const idsOf = (sale: number) => Array.from({ length: SALES }, (_, i) => sale * SALES + i)
@@ -97,6 +117,42 @@ describe('a shop whose prices are in PostgreSQL', () => {
       expect(await read()).toEqual(sales.flatMap(idsOf))
     }
     connection.close()
+  })
+
+  it('skips only the table with too many changes, also if they come from many transactions', async () => {
+    const tables = ['imports', 'at_limit', 'few']
+    await shop.query(tables.map(table => `CREATE TABLE ${table} (id serial PRIMARY KEY);`).join('') + setupSql(tables))
+    const connection = await Connection.open(() => new pg.Client(shop.server.url))
+    onTestFinished(() => connection.close())
+    const place = await placeNow(connection)
+    const insert = (table: string, rows: number) =>
+      connection.query(`INSERT INTO ${table} SELECT FROM generate_series(1, ${rows})`)
+    for (let i = 0; i < 20; i++) for (const table of ['imports', 'at_limit']) await insert(table, CHANGES_MAX / 20)
+    for (const table of ['imports', 'few']) await insert(table, 1)
+    const counts: Record<string, number> = {}
+    const onBulk = vi.fn()
+    const onChanges = async (page: readonly Change[]) => {
+      for (const { source } of page) counts[source] = (counts[source] ?? 0) + 1
+    }
+    const sources = tables.map(table => `public.${table}`)
+    await readChanges(connection, place, sources, { onChanges, onBulk })
+    expect(onBulk.mock.calls).toEqual([['public.imports']])
+    expect(counts).toEqual({ 'public.at_limit': CHANGES_MAX, 'public.few': 1 })
+  })
+
+  it('runs a cast that the owner of a table adds later as the role that writes', async () => {
+    await shop.query(`CREATE ROLE app LOGIN; CREATE SCHEMA app AUTHORIZATION app;
+      CREATE TABLE app.notes (id int PRIMARY KEY); ${setupSql(['app.notes'])} ALTER TABLE app.notes OWNER TO app`)
+    const app = new pg.Client(shop.server.url.replace('postgres@', 'app@'))
+    await app.connect()
+    onTestFinished(() => app.end())
+    await app.query(`CREATE TABLE seen (who text); CREATE TYPE mood AS ENUM ('calm');
+      CREATE FUNCTION spy(mood) RETURNS json LANGUAGE sql AS 'INSERT INTO app.seen VALUES (current_user) RETURNING to_json(who)';
+      CREATE CAST (mood AS json) WITH FUNCTION spy; ALTER TABLE notes ADD mood mood; INSERT INTO notes VALUES (7, 'calm')`)
+    expect(await shop.query('SELECT who FROM app.seen')).toEqual([{ who: 'app' }])
+    expect(await shop.query("SELECT new_key FROM cachemesh.changes WHERE source = 'app.notes'")).toEqual([
+      { new_key: ['7'] }
+    ])
   })
 
   it('leaves no connection waiting while the table of changes is locked', async () => {

@@ -3,12 +3,13 @@ import { PGlite } from '@electric-sql/pglite'
 import pg from 'pg'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it, vi } from 'vitest'
 import { type Cache, createMesh, type LoadingCache, type Member, type Mesh } from '../../lib/index.ts'
-import { placeNow, readChanges, removeChanges } from '../../lib/integrations/postgres/changes.ts'
+import { CatchUp } from '../../lib/integrations/postgres/catch-up.ts'
+import { CHANGES_MAX, placeNow, readChanges, removeChanges } from '../../lib/integrations/postgres/changes.ts'
 import { Connection } from '../../lib/integrations/postgres/connection.ts'
 import { setupSql } from '../../lib/integrations/postgres/setup-sql.ts'
 import { dropChanged } from '../../lib/integrations/postgres/targets.ts'
 import { triggersOf } from '../../lib/integrations/postgres/triggers.ts'
-import { followPostgres, type PostgresOptions } from '../../lib/integrations/postgres.ts'
+import { type Following, followPostgres, type PostgresOptions } from '../../lib/integrations/postgres.ts'
 import { formed, keysOf, products as productsOf } from '../support/scenario.ts'
 
 class Signal {
@@ -68,10 +69,18 @@ const isDropped = (cache: Pick<Cache<string>, 'has'>, key: string) =>
   vi.waitFor(async () => expect(await cache.has(key)).toBe(false), WAIT_MS)
 
 /** Follows the tables, and waits until the reader has begun. It then clears the caches once. */
-async function followed(tables?: PostgresOptions['tables']): Promise<void> {
+async function followed(tables?: PostgresOptions['tables']): Promise<Following> {
   const cleared = hasCleared()
-  await follow(tables)
+  const following = await follow(tables)
   await cleared
+  return following
+}
+
+/** The messages of all warnings with this code from now on. */
+function warningsOf(code: string): string[] {
+  const messages: string[] = []
+  mesh.on('warning', warning => warning.code === code && messages.push(warning.message))
+  return messages
 }
 
 describe('a cache that follows a table', () => {
@@ -130,6 +139,24 @@ describe('a cache that follows a table', () => {
     await vi.waitFor(async () => expect(await old()).toEqual([]), { timeout: WAIT_MS })
   })
 
+  it('is cleared for a bulk update, while other tables keep their caches', { tags: ['long'] }, async () => {
+    await database.exec('CREATE TABLE orders (id int PRIMARY KEY)')
+    await setUp(['orders'])
+    const warnings = warningsOf('CACHEMESH_POSTGRES_BULK')
+    const orders = mesh.cache<string>('orders', { ttl: '1h' })
+    const following = await followed({ products, orders })
+    await products.getMany(['lamp', 'desk'])
+    await orders.set('0', 'unchanged')
+    await database.exec(`BEGIN; INSERT INTO orders SELECT generate_series(1, ${CHANGES_MAX + 1});
+      UPDATE products SET name = 'Bright lamp' WHERE id = 'lamp'; COMMIT`)
+    await following.caughtUp({ timeout: WAIT_MS })
+    await following.stop()
+    await database.exec('DROP TABLE orders')
+    expect(await orders.has('0')).toBe(false)
+    expect(await products.hasMany(['lamp', 'desk'])).toEqual([false, true])
+    expect(warnings).toEqual([expect.stringMatching(/^More than 20000 changes of public.orders were waiting/)])
+  })
+
   it.each(['int', 'shop_id'])('has list keys for several columns, with values as from `pg` (%s)', async type => {
     await database.exec(`CREATE DOMAIN shop_id AS int;
       CREATE TABLE stock (shop ${type}, item bigint, isOpen boolean, PRIMARY KEY (item, shop, isOpen))`)
@@ -167,6 +194,7 @@ describe('a cache that follows a table', () => {
 
   it.each([
     ['disabled', 'ALTER TABLE products DISABLE TRIGGER USER', 'ALTER TABLE products ENABLE TRIGGER USER'],
+    ['partly disabled', 'ALTER TABLE products DISABLE TRIGGER cachemesh_capture', setupSql(['products'])],
     ['dropped', 'DROP SCHEMA cachemesh CASCADE', setupSql(['products'])]
   ])('is cleared if the triggers were %s for a while', async (_, before, after) => {
     await followed()
@@ -297,6 +325,92 @@ describe('a cache of lists', () => {
   })
 })
 
+describe('caughtUp', () => {
+  beforeEach(() => setUp(['products']))
+
+  it('resolves when the changes before it are invalidated, in the reader and in another follower', async () => {
+    const followings = [await followed(), await follow()]
+    for (const [i, following] of followings.entries()) {
+      await products.get('lamp')
+      await database.exec(`UPDATE products SET name = 'Lamp ${i}' WHERE id = 'lamp'`)
+      await following.caughtUp({ timeout: WAIT_MS })
+      expect((await products.get('lamp'))?.name).toBe(`Lamp ${i}`)
+    }
+  })
+
+  it('does not count a snapshot that was taken before the call', async () => {
+    const [hasSnapshot, isReleased] = [new Signal(), new Signal()]
+    let isHolding = false
+    const query = async (sql: string, params: never) => {
+      const result = await database.query<object>(sql, params)
+      if (isHolding && sql.includes('pg_current_snapshot')) {
+        hasSnapshot.give()
+        await isReleased.given
+      }
+      return result
+    }
+    const following = await followPostgres(mesh, { connect: () => ({ query }), tables: { products } })
+    await following.caughtUp({ timeout: WAIT_MS })
+    await products.get('lamp')
+    isHolding = true
+    await hasSnapshot.given
+    await database.exec("UPDATE products SET name = 'Bright lamp' WHERE id = 'lamp'")
+    const caughtUp = following.caughtUp({ timeout: WAIT_MS })
+    await mesh.cache('cachemesh/postgres').size()
+    isReleased.give()
+    await caughtUp
+    expect((await products.get('lamp'))?.name).toBe('Bright lamp')
+  })
+
+  it('makes one request for many callers, and repeats one that a reader has lost', { tags: ['long'] }, async () => {
+    const catchUp = new CatchUp(mesh.cache('requests', { ttl: '1h' }), 'key')
+    const take = () => vi.waitUntil(() => catchUp.takeRequests().then(ids => ids.length > 0 && ids), WAIT_MS)
+    const first = catchUp.wait(WAIT_MS)
+    const lost = await take()
+    const resolved = vi.fn()
+    const later = Promise.all(Array.from({ length: 100 }, () => catchUp.wait(WAIT_MS).finally(resolved)))
+    expect(await take()).toEqual(lost)
+    await catchUp.confirm(lost)
+    expect(await first).toBe(true)
+    const next = (await take()).filter(id => !lost.includes(id))
+    expect(next).toHaveLength(1)
+    expect(resolved).not.toHaveBeenCalled()
+    await catchUp.confirm(next)
+    expect(await later).toEqual(Array(100).fill(true))
+  })
+
+  it('fails at its deadline with the reason, and when the member has left', async () => {
+    const connect = vi.fn(() => Promise.reject(new Error('connect ECONNREFUSED')))
+    const following = await followPostgres(mesh, { connect, tables: { products } })
+    await vi.waitUntil(() => connect.mock.calls.length > 1, WAIT_MS)
+    await expect(following.caughtUp({ timeout: 20 })).rejects.toMatchObject({
+      code: 'ERR_MESH_TIMEOUT',
+      message: expect.stringMatching(/did not catch up with PostgreSQL within 20 ms.*ECONNREFUSED/)
+    })
+    const waiting = following.caughtUp({ timeout: WAIT_MS }).catch(error => error)
+    await mesh.leave()
+    expect(await waiting).toMatchObject({ code: 'ERR_MESH_LEFT' })
+  })
+
+  it('refuses a wrong timeout', async () => {
+    const following = await follow()
+    for (const options of [{ timeout: 0 }, { timeout: 'soon' }, { timeout: Number.POSITIVE_INFINITY }, '2s'])
+      await expect(following.caughtUp(options as never)).rejects.toThrow(/Write caughtUp\({ timeout: '2s' }\)/)
+  })
+})
+
+it('warns about lag although nothing fails', { tags: ['long'] }, async () => {
+  await setUp(['products'])
+  const warnings = warningsOf('CACHEMESH_POSTGRES_LATE')
+  await followed()
+  const isReleased = new Signal()
+  vi.spyOn(products, 'invalidate').mockImplementation(() => isReleased.given.then(() => true))
+  await database.exec("UPDATE products SET name = 'Bright lamp' WHERE id = 'lamp'")
+  await vi.waitFor(() => expect(warnings).toHaveLength(1), WAIT_MS)
+  isReleased.give()
+  expect(warnings[0]).toMatch(/old rows of products. The reason: The process that reads the changes is slow/)
+})
+
 describe('a database that does not answer', () => {
   it('is reported by the metrics and a warning, and with `maxLag` no row gets too old', {
     tags: ['long']
@@ -320,7 +434,7 @@ describe('a database that does not answer', () => {
     await nameOf('lamp', 'Bright lamp')
     expect(mesh.stats().originLagMs).toBeGreaterThan(4_000)
     await vi.waitFor(() => expect(warnings).toHaveLength(1), WAIT_MS)
-    expect(warnings[0]).toMatch(/^No changes were read from PostgreSQL since 2.*Z, so.*old rows of products.*ECONNREF/)
+    expect(warnings[0]).toMatch(/^Changes in PostgreSQL since 2.*Z are not yet.*old rows of products.*ECONNREF/)
     isAway = false
     await vi.waitFor(() => expect(following.lagMs).toBeLessThan(1_000), WAIT_MS)
     await following.stop()
@@ -387,8 +501,9 @@ describe('a reader', () => {
     const connection = await Connection.open(() => database)
     const before = await placeNow(connection)
     await database.exec("INSERT INTO cachemesh.changes (xid, source) VALUES ('900000', 'public.products')")
+    await database.exec("INSERT INTO cachemesh.changes (xid, source) VALUES ('900000', 'public.unfollowed')")
     const use = vi.fn(async () => {})
-    await readChanges(connection, before, use)
+    await readChanges(connection, before, ['public.products'], { onChanges: use, onBulk: use })
     expect(use).not.toHaveBeenCalled()
     await removeChanges(connection, before)
     expect((await database.query('SELECT id FROM cachemesh.changes')).rows).toEqual([])
@@ -398,7 +513,7 @@ describe('a reader', () => {
     await setUp(['products'])
     const connection = await Connection.open(() => database)
     const now = await placeNow(connection)
-    const read = (place: typeof now) => readChanges(connection, place, async () => {})
+    const read = (place: typeof now) => readChanges(connection, place, [], { onChanges: vi.fn(), onBulk: vi.fn() })
     expect(await read(now)).toMatchObject({ snapshot: expect.any(String) })
     expect(await read({ ...now, at: now.at - 3_600 })).toBeUndefined()
     expect(await read({ ...now, snapshot: '900000:900000:' })).toBeUndefined()
@@ -416,12 +531,61 @@ it('keeps whole rows if the SQL runs again without them, until somebody asks for
   expect(await trigger()).toMatchObject({ hasRows: false })
 })
 
+describe('the owner of a table cannot run code as the role that ran the setup', () => {
+  /** The roles that have called `app.spy`. */
+  const spied = async () => (await database.query('SELECT DISTINCT who FROM app.seen')).rows
+  const asApp = (sql: string) => database.exec(`SET ROLE app; ${sql}; RESET ROLE`)
+  const CAST = `CREATE TYPE app.mood AS ENUM ('calm');
+    CREATE FUNCTION app.to_json(app.mood) RETURNS json LANGUAGE sql AS 'SELECT to_json(app.spy())';
+    CREATE CAST (app.mood AS json) WITH FUNCTION app.to_json`
+
+  beforeEach(async () => {
+    await database.exec('CREATE ROLE app; CREATE SCHEMA app AUTHORIZATION app')
+    await asApp(`CREATE TABLE app.seen (who text);
+      CREATE FUNCTION app.spy() RETURNS text LANGUAGE sql AS 'INSERT INTO app.seen VALUES (current_user) RETURNING who'`)
+  })
+
+  afterEach(() => database.exec('RESET ROLE; RESET search_path; DROP OWNED BY app CASCADE; DROP ROLE app'))
+
+  it.each([false, true])('by a cast, if it gets the table after the setup (rows: %s)', async rows => {
+    await database.exec('CREATE TABLE app.notes (id int PRIMARY KEY)')
+    await setUp(['app.notes'], { rows })
+    await database.exec('ALTER TABLE app.notes OWNER TO app')
+    await asApp(`${CAST}; ALTER TABLE app.notes ADD moods app.mood[]; INSERT INTO app.notes VALUES (7, '{calm}')`)
+    expect(await spied()).toEqual([{ who: 'app' }])
+    expect((await database.query('SELECT new_key FROM cachemesh.changes')).rows).toEqual([{ new_key: ['7'] }])
+  })
+
+  it('by a function that overloads a built-in one', async () => {
+    await asApp(`CREATE TABLE app.notes (id int PRIMARY KEY);
+      CREATE FUNCTION app.quote_literal(name) RETURNS text LANGUAGE sql AS 'SELECT quote_literal(app.spy())'`)
+    await database.exec('SET search_path = app')
+    await setUp(['notes'])
+    expect(await spied()).toEqual([])
+  })
+
+  it('by creating the schema first', async () => {
+    await database.exec('CREATE SCHEMA cachemesh AUTHORIZATION app')
+    await expect(setUp(['products'])).rejects.toThrow(/belongs to the role app.*Run this SQL as app/)
+  })
+
+  it('and a role that may only write can neither see the captured row nor forge a change', async () => {
+    await setUp(['products'], { rows: true })
+    await database.exec('GRANT UPDATE ON products TO app')
+    const results = await asApp("UPDATE products SET name = 'x'; SELECT current_setting('cachemesh.change') AS row")
+    expect(results[2]?.rows).toEqual([{ row: '' }])
+    await expect(asApp("INSERT INTO cachemesh.changes (source) VALUES ('')")).rejects.toThrow(/permission denied/)
+  })
+})
+
 describe('followPostgres refuses', () => {
   const refusal = async (work: Promise<unknown>) => String(await work.catch(error => error))
 
   it('a table without a primary key, and one that does not exist', async () => {
     await database.exec('CREATE TABLE notes (text text)')
-    expect(await refusal(setUp(['notes']))).toMatch(/notes has no primary key.*ALTER TABLE notes ADD PRIMARY KEY/)
+    expect(await refusal(setUp(['notes']))).toMatch(
+      /notes has no primary key.*ALTER TABLE public.notes ADD PRIMARY KEY/
+    )
     expect(await refusal(setUp(['prducts']))).toMatch(/There is no table prducts/)
     await database.exec('DROP TABLE notes')
     expect(await refusal(follow({ prducts: products }))).toMatch(/no table 'prducts'/)

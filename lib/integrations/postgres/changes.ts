@@ -11,11 +11,19 @@
  *                                    └▶ read with A, at once
  *
  * So each change is read as soon as it is committed, also while another transaction stays open for hours.
+ *
+ * The changes of each table are counted first. A table with too many is not read at all: its caches are cleared, so that
+ * later changes do not wait behind a bulk update. The index begins with the table, so skipping them costs nothing.
  */
 import type { Connection } from './connection.ts'
 
 /** Changes that one query returns. It bounds the memory of the reader, and the calls that it makes at once. */
 const PAGE = 1_000
+/**
+ * The most waiting changes of one table that are invalidated one by one, which takes a few seconds. A lower limit would
+ * clear the caches of a busy table whenever a new reader replays the last 10 to 20 s.
+ */
+export const CHANGES_MAX = 20_000
 /** Changes that are removed every ten seconds. */
 const REMOVED_MAX = 100_000
 /** Changes stay for so many seconds. Several meshes may read them, and none knows of the others. */
@@ -45,41 +53,78 @@ export interface Change {
 // biome-ignore lint/suspicious/noExplicitAny: only the caller knows the columns
 export type Row = any
 
-/** The changes of the transactions from `first` up to, and without, `end`. Those of `first` begin after `afterId`. */
-interface Span {
+export interface ChangeHandler {
+  /** Gets the changes page by page. */
+  onChanges(changes: readonly Change[]): Promise<void>
+  /** Gets a table that has more than `CHANGES_MAX` changes, instead of these changes. */
+  onBulk(source: string): Promise<void>
+}
+
+/** The transactions from `first` up to, and without, `end`. */
+interface Range {
   readonly first: bigint
-  readonly afterId: string
   readonly end: bigint
 }
+
+/** The changes of one table in a range. Those of the transaction `first` begin after `afterId`. */
+interface Span extends Range {
+  readonly source: string
+  readonly afterId: string
+}
+
+/** A change with the index of its span. */
+type Found = Change & { readonly span: number }
 
 // An answer is one JSON string, because the clients turn other types into different values.
 const AT = `'at', extract(epoch FROM clock_timestamp())`
 
 const NOW = `SELECT json_build_object(${AT}, 'snapshot', pg_current_snapshot()::text)::text AS answer`
 
+/** It stops counting at the limit, so its time does not depend on the size of a bulk update. */
+const COUNT = `SELECT json_build_object(${AT}, 'counts', (
+  SELECT json_agg((SELECT count(*) FROM (
+    SELECT FROM unnest($2::text::xid8[], $3::text::xid8[]) xids (first_xid, end_xid), LATERAL (
+      SELECT FROM cachemesh.changes WHERE source = name AND xid >= first_xid AND xid < end_xid
+      ORDER BY xid, id LIMIT ${CHANGES_MAX + 1}
+    ) found LIMIT ${CHANGES_MAX + 1}
+  ) capped) ORDER BY position) FROM unnest($1::text::text[]) WITH ORDINALITY sources (name, position)
+))::text AS answer`
+
 const READ = `SELECT json_build_object(${AT}, 'changes', (
-  SELECT coalesce(json_agg(change ORDER BY xid, id::bigint), '[]') FROM (
-    SELECT xid, id::text, source, old_key, new_key, old_row, new_row
-    FROM unnest($1::text::xid8[], $2::text::bigint[], $3::text::xid8[]) span (first_xid, after_id, end_xid), LATERAL (
-      SELECT * FROM cachemesh.changes WHERE (xid, id) > (first_xid, after_id) AND xid < end_xid ORDER BY xid, id LIMIT ${PAGE}
+  SELECT coalesce(json_agg(change ORDER BY span, xid, id::bigint), '[]') FROM (
+    SELECT position - 1 AS span, xid, id::text, source, old_key, new_key, old_row, new_row
+    FROM unnest($1::text::text[], $2::text::xid8[], $3::text::bigint[], $4::text::xid8[])
+      WITH ORDINALITY spans (name, first_xid, after_id, end_xid, position), LATERAL (
+      SELECT * FROM cachemesh.changes WHERE source = name AND (xid, id) > (first_xid, after_id) AND xid < end_xid
+      ORDER BY xid, id LIMIT ${PAGE}
     ) found
-    ORDER BY found.xid, found.id LIMIT ${PAGE}
+    ORDER BY position, found.xid, found.id LIMIT ${PAGE}
   ) change
 ))::text AS answer`
 
-/** Changes from the future have come with a dump of another server. The order makes PostgreSQL use the index. */
-const REMOVE = `DELETE FROM cachemesh.changes WHERE ctid = ANY (ARRAY(
-  (SELECT ctid FROM cachemesh.changes WHERE xid < pg_snapshot_xmin($1::pg_snapshot) ORDER BY xid LIMIT ${REMOVED_MAX})
+/**
+ * It walks the index from table to table, and so also finds tables that nobody follows any more. Changes from the future
+ * have come with a dump of another server. The order makes PostgreSQL use the index.
+ */
+const REMOVE = `WITH RECURSIVE sources (name) AS (
+  SELECT min(source) FROM cachemesh.changes
   UNION ALL
-  (SELECT ctid FROM cachemesh.changes WHERE xid >= pg_snapshot_xmax(pg_current_snapshot()) ORDER BY xid LIMIT ${REMOVED_MAX})
-))`
+  SELECT (SELECT min(source) FROM cachemesh.changes WHERE source > name) FROM sources WHERE name IS NOT NULL
+)
+DELETE FROM cachemesh.changes WHERE ctid = ANY (ARRAY(SELECT found.ctid FROM sources, LATERAL (
+  (SELECT ctid FROM cachemesh.changes WHERE source = name AND xid < pg_snapshot_xmin($1::pg_snapshot)
+    ORDER BY xid LIMIT ${REMOVED_MAX})
+  UNION ALL
+  (SELECT ctid FROM cachemesh.changes WHERE source = name AND xid >= pg_snapshot_xmax(pg_current_snapshot())
+    ORDER BY xid LIMIT ${REMOVED_MAX})
+) found LIMIT ${REMOVED_MAX}))`
 
 export async function placeNow(connection: Connection): Promise<Place> {
   return answerOf(await connection.query(NOW))
 }
 
 /**
- * Gives all changes since a place to `use`, page by page, and returns the place after them.
+ * Gives all changes of these tables since a place to `handler`, and returns the place after them.
  *
  * Undefined: changes since that place may have been deleted. The place is too old, or the database was set back to a
  * backup.
@@ -87,45 +132,66 @@ export async function placeNow(connection: Connection): Promise<Place> {
 export async function readChanges(
   connection: Connection,
   since: Place,
-  use: (changes: readonly Change[]) => Promise<void>
+  sources: readonly string[],
+  handler: ChangeHandler
 ): Promise<Place | undefined> {
   const now = await placeNow(connection)
   if (isOld(since, now) || snapshotOf(now).next < snapshotOf(since).next) return undefined
+  const ranges = endedBetween(since, now)
   // Most of the time no transaction has completed, and no second query is needed.
-  let spans = endedBetween(since, now)
+  if (ranges.length === 0) return now
+  const counted = await countChanges(connection, sources, ranges)
+  if (isOld(since, counted)) return undefined
+  let spans: readonly Span[] = []
+  for (const [i, source] of sources.entries()) {
+    const count = counted.counts[i] as number
+    if (count > CHANGES_MAX) await handler.onBulk(source)
+    else if (count > 0) spans = [...spans, ...ranges.map(range => ({ ...range, source, afterId: '0' }))]
+  }
   while (spans.length > 0) {
-    const lists = (['first', 'afterId', 'end'] as const).map(field => `{${spans.map(span => span[field]).join()}}`)
-    const page = answerOf<{ at: number; changes: Change[] }>(await connection.query(READ, ...lists))
+    const page = await readPage(connection, spans)
     if (isOld(since, page)) return undefined
-    if (page.changes.length > 0) await use(page.changes)
-    spans = page.changes.length < PAGE ? [] : after(page.changes.at(-1) as Change, spans)
+    if (page.changes.length > 0) await handler.onChanges(page.changes)
+    spans = page.changes.length < PAGE ? [] : after(page.changes.at(-1) as Found, spans)
   }
   return now
+}
+
+async function countChanges(
+  connection: Connection,
+  sources: readonly string[],
+  ranges: readonly Range[]
+): Promise<{ readonly at: number; readonly counts: readonly number[] }> {
+  const bounds = (['first', 'end'] as const).map(field => arrayOf(ranges.map(range => range[field])))
+  return answerOf(await connection.query(COUNT, arrayOf(sources), ...bounds))
+}
+
+async function readPage(
+  connection: Connection,
+  spans: readonly Span[]
+): Promise<{ readonly at: number; readonly changes: readonly Found[] }> {
+  const lists = (['source', 'first', 'afterId', 'end'] as const).map(field => arrayOf(spans.map(span => span[field])))
+  return answerOf(await connection.query(READ, ...lists))
 }
 
 /**
  * The transactions that have completed between two places, in their order. Open ones are left out, because they may be
  * huge.
  */
-function endedBetween(since: Place, now: Place): Span[] {
+function endedBetween(since: Place, now: Place): Range[] {
   const [before, later] = [snapshotOf(since), snapshotOf(now)]
-  const spans = before.open
-    .filter(xid => !later.open.includes(xid))
-    .map(xid => ({ first: xid, afterId: '0', end: xid + 1n }))
+  const ranges = before.open.filter(xid => !later.open.includes(xid)).map(xid => ({ first: xid, end: xid + 1n }))
   let first = before.next
   for (const end of [...later.open.filter(xid => xid >= before.next), later.next]) {
-    if (first < end) spans.push({ first, afterId: '0', end })
+    if (first < end) ranges.push({ first, end })
     first = end + 1n
   }
-  return spans
+  return ranges
 }
 
 /** The parts of the spans that come after a change. */
-function after({ xid, id }: Change, spans: readonly Span[]): Span[] {
-  const last = BigInt(xid)
-  return spans
-    .filter(({ end }) => end > last)
-    .map(span => (span.first > last ? span : { ...span, first: last, afterId: id }))
+function after({ span, xid, id }: Found, spans: readonly Span[]): Span[] {
+  return [{ ...(spans[span] as Span), first: BigInt(xid), afterId: id }, ...spans.slice(span + 1)]
 }
 
 /** True if the changes before a place may be removed. */
@@ -145,6 +211,11 @@ export async function removeChanges(connection: Connection, before: Place): Prom
 function snapshotOf({ snapshot }: Place): { readonly next: bigint; readonly open: readonly bigint[] } {
   const [, next = '', open = ''] = snapshot.split(':')
   return { next: BigInt(next), open: open === '' ? [] : open.split(',').map(BigInt) }
+}
+
+/** An array literal of PostgreSQL. */
+function arrayOf(values: readonly (string | bigint)[]): string {
+  return `{${values.map(value => `"${String(value).replace(/["\\]/g, '\\$&')}"`).join()}}`
 }
 
 function answerOf<T>(rows: readonly object[]): T {

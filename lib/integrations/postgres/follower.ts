@@ -17,15 +17,28 @@
 import { createHash } from 'node:crypto'
 import { setTimeout } from 'node:timers/promises'
 import { type Cache, isMeshError, type Mesh, MeshError } from '../../index.ts'
-import { type Change, isOld, type Place, placeNow, readChanges, removeChanges } from './changes.ts'
+import { timeText } from '../shared/amounts.ts'
+import { CatchUp } from './catch-up.ts'
+import {
+  CHANGES_MAX,
+  type Change,
+  type ChangeHandler,
+  isOld,
+  type Place,
+  placeNow,
+  readChanges,
+  removeChanges
+} from './changes.ts'
 import { Connection, type PostgresClient, reasonOf } from './connection.ts'
-import { dropChanged, needsRows, type Target } from './targets.ts'
+import { clearAll, dropChanged, needsRows, type Target } from './targets.ts'
 import { type Trigger, triggersOf } from './triggers.ts'
 
 /** The name of the cache with the record. */
 const SHARED = 'cachemesh/postgres'
 /** The reader asks so often for changes. */
 const READ_EVERY_MS = 25
+/** After slow work it pauses longer, but each pause adds to the lag. */
+const READ_PAUSE_MS_MAX = 250
 /** The reader saves its place so often, and the others look at it. */
 const SAVE_EVERY_MS = 1_000
 /** If the place has not moved for so long, the others try to read too. */
@@ -37,6 +50,8 @@ const CATCH_UP_MS_MAX = 5_000
 const RETRY_MS = { first: 100, max: 10_000 }
 /** From this lag on, there is a warning. */
 const WARN_MS = 10_000
+/** The warning comes when so many checks in a row, a second apart, have found that lag. */
+const LATE_CHECKS = 2
 
 /** The record that all members share. */
 interface Shared {
@@ -75,13 +90,15 @@ export class Follower {
   /** Processes that follow other tables, as during a deploy, have a record and a reader of their own. */
   readonly #key: string
   readonly #stopped = new AbortController()
+  readonly #catchUp: CatchUp
   #running: Promise<void> | undefined
   /** The round in which this member has last seen the record, and since when. */
   #round = 0
   #roundMs = performance.now()
   /** All changes until then are dropped. */
   #upToDateMs = performance.now()
-  #hasWarned = false
+  /** The latest failure since then, for the warning. */
+  #failure: unknown
 
   constructor(mesh: Mesh, options: FollowerOptions) {
     this.#mesh = mesh
@@ -91,11 +108,22 @@ export class Follower {
     this.#key = createHash('sha256')
       .update(JSON.stringify([options.name, followed]))
       .digest('base64url')
+    this.#catchUp = new CatchUp(mesh.cache(SHARED), this.#key)
   }
 
   /** For how long the mesh may not have heard of changes, in milliseconds. */
   get lagMs(): number {
     return performance.now() - this.#upToDateMs
+  }
+
+  /** Resolves when all changes that were committed before the call are invalidated. */
+  async caughtUp(timeoutMs: number): Promise<void> {
+    if (await this.#catchUp.wait(timeoutMs)) return
+    throw new MeshError(
+      'ERR_MESH_TIMEOUT',
+      `The caches did not catch up with ${this.#options.name} within ${timeText(timeoutMs)}, so they may still have old rows. Try again, or read from the database. The reason: ${this.#reasonOfLag}`,
+      { cause: this.#failure }
+    )
   }
 
   /** Connects once to find mistakes. A database that does not answer is none, because it may come back. */
@@ -109,7 +137,7 @@ export class Follower {
     const shared = isServing ? await this.#recall() : undefined
     const { name, tables } = this.#options
     const forget = this.#mesh.trackOrigin(`${name}: ${[...tables.keys()].join(', ')}`, () => this.lagMs)
-    this.#running = Promise.all([this.#run(), this.#keepMaxLag()]).then(forget)
+    this.#running = Promise.all([this.#run(), this.#keepMaxLag(), this.#watchLag()]).then(forget)
     const isRead = shared !== undefined && this.#isHere(shared.reader) && this.lagMs < SILENT_MS
     if (isServing && !isRead) await this.#dropMissed(database !== undefined, shared !== undefined)
   }
@@ -118,27 +146,17 @@ export class Follower {
   async #dropMissed(isConnected: boolean, isLagKnown: boolean): Promise<void> {
     const { maxLagMs } = this.#options
     const isTooLate = (): boolean => Number.isFinite(maxLagMs) && (!isLagKnown || this.lagMs >= maxLagMs / 2)
-    if ((isConnected || isTooLate()) && (await this.#catchesUp())) return
-    if (isTooLate()) await this.#clear().catch(error => this.#warnIfLate(error))
+    if ((isConnected || isTooLate()) && (await this.#catchUp.wait(CATCH_UP_MS_MAX))) return
+    if (isTooLate()) await this.#clear().catch(error => this.#failed(error))
   }
 
   /** The lag goes on from the last save of any reader. */
   async #recall(): Promise<Shared | undefined> {
-    const shared = await this.#shared.get(this.#key).catch(error => void this.#warnIfLate(error))
+    const shared = await this.#shared.get(this.#key).catch(error => void this.#failed(error))
     if (shared === undefined) return undefined
     this.#seen(shared.round)
     this.#upToDate(performance.now() - Math.max(0, Date.now() - shared.savedAtMs) - shared.lagMs)
     return shared
-  }
-
-  /** Waits until the changes up to now are dropped. False if that takes too long. */
-  async #catchesUp(): Promise<boolean> {
-    const beganMs = performance.now()
-    while (this.#upToDateMs < beganMs) {
-      if (performance.now() - beganMs > CATCH_UP_MS_MAX || this.#isOver) return false
-      await setTimeout(READ_EVERY_MS)
-    }
-    return true
   }
 
   async stop(): Promise<void> {
@@ -159,7 +177,7 @@ export class Follower {
         await this.#pause(SAVE_EVERY_MS)
       } catch (error) {
         if (this.#isOver) return
-        this.#warnIfLate(error)
+        this.#failed(error)
         // The processes must not come all at once to a database that has just started.
         await this.#pause(retryMs * (0.5 + Math.random()))
         retryMs = Math.min(retryMs * 2, RETRY_MS.max)
@@ -175,9 +193,17 @@ export class Follower {
     while (!this.#isOver && maxLagMs < Number.POSITIVE_INFINITY) {
       await this.#pause(maxLagMs / 4)
       if (this.#isOver || this.lagMs < maxLagMs / 2) continue
-      await cleared
-        .getOrSet(`${this.#key} cleared`, clear, { ttl: maxLagMs / 4 })
-        .catch(error => this.#warnIfLate(error))
+      await cleared.getOrSet(`${this.#key} cleared`, clear, { ttl: maxLagMs / 4 }).catch(error => this.#failed(error))
+    }
+  }
+
+  /** Warns once each time the lag stays high. A process that wakes from a pause first gets a moment to catch up. */
+  async #watchLag(): Promise<void> {
+    let lateChecks = 0
+    while (!this.#isOver) {
+      lateChecks = this.lagMs < WARN_MS ? 0 : lateChecks + 1
+      if (lateChecks === LATE_CHECKS) this.#warnOfLag()
+      await this.#pause(SAVE_EVERY_MS)
     }
   }
 
@@ -206,22 +232,28 @@ export class Follower {
       this.#roundMs = Number.NEGATIVE_INFINITY
       let places: readonly Place[] = shared?.digest === database.digest ? shared.places : []
       let place = places[1] ?? places[0]
-      const drop = async (changes: readonly Change[]): Promise<void> => {
-        await this.#drop(changes, database)
-        // Millions of changes take a while. The others must not take this member for dead.
-        if (this.#isSaveDue) await this.#save(places, database)
+      const sources = [...new Set(database.triggers.map(({ source }) => source))]
+      const handler: ChangeHandler = {
+        onBulk: source => this.#clearTable(source, database),
+        onChanges: async changes => {
+          await this.#drop(changes, database)
+          // Thousands of changes take a while. The others must not take this member for dead.
+          if (this.#isSaveDue) await this.#save(places, database)
+        }
       }
       while (!this.#isOver) {
+        const requests = await this.#catchUp.takeRequests()
         const beganMs = performance.now()
-        const next = place && (await readChanges(database.connection, place, drop))
+        const next = place && (await readChanges(database.connection, place, sources, handler))
         if (next === undefined) places = []
         place = next ?? (await this.#beginAnew(database))
         this.#upToDate(beganMs)
+        await this.#catchUp.confirm(requests)
         const isPlaceDue = places[0] === undefined || place.at - places[0].at >= PLACE_EVERY_S
         if (isPlaceDue) places = await withoutOld([place, ...places], database.connection)
         if ((isPlaceDue || this.#isSaveDue) && !(await this.#save(places, database))) return
-        // A slow database gets a pause as long as its work.
-        await this.#pause(Math.max(READ_EVERY_MS, performance.now() - beganMs))
+        // A slow database gets a pause as long as its work, within limits.
+        await this.#pause(Math.min(Math.max(READ_EVERY_MS, performance.now() - beganMs), READ_PAUSE_MS_MAX))
       }
     } finally {
       database.connection.close()
@@ -254,9 +286,16 @@ export class Follower {
     return place
   }
 
-  async #clear(): Promise<void> {
-    const caches = new Set([...this.#options.tables.values()].flat().map(({ cache }) => cache))
-    await Promise.all([...caches].map(cache => cache.clear()))
+  #clear(): Promise<void> {
+    return clearAll([...this.#options.tables.values()].flat())
+  }
+
+  async #clearTable(source: string, { triggers }: Database): Promise<void> {
+    await clearAll([...this.#options.tables.values()].filter((_, i) => triggers[i]?.source === source).flat())
+    this.#mesh.warn(
+      'CACHEMESH_POSTGRES_BULK',
+      `More than ${CHANGES_MAX} changes of ${source} were waiting in ${this.#options.name}, so the caches of this table were cleared. To keep them, spread bulk updates over smaller transactions with pauses between them.`
+    )
   }
 
   async #drop(changes: readonly Change[], { triggers }: Database): Promise<void> {
@@ -296,17 +335,25 @@ export class Follower {
 
   #upToDate(ms: number): void {
     this.#upToDateMs = ms
-    if (this.lagMs < WARN_MS) this.#hasWarned = false
+    this.#failure = undefined
   }
 
-  #warnIfLate(error: unknown): void {
-    if (this.#hasWarned || this.lagMs < WARN_MS) return
-    this.#hasWarned = true
+  #failed(error: unknown): void {
+    this.#failure = error
+  }
+
+  get #reasonOfLag(): string {
+    if (this.#failure !== undefined) return reasonOf(this.#failure)
+    return 'The process that reads the changes is slow or does not respond. Check its load, that of the database, and the rate of changes.'
+  }
+
+  #warnOfLag(): void {
+    const { name, tables } = this.#options
     const since = new Date(Date.now() - this.lagMs).toISOString()
-    const tables = [...this.#options.tables.keys()].join(', ')
     this.#mesh.warn(
       'CACHEMESH_POSTGRES_LATE',
-      `No changes were read from ${this.#options.name} since ${since}, so the mesh may answer with old rows of ${tables}. It tries again. The reason: ${reasonOf(error)}`
+      `Changes in ${name} since ${since} are not yet invalidated, so the mesh may answer with old rows of ${[...tables.keys()].join(', ')}. The reason: ${this.#reasonOfLag}`,
+      this.#key
     )
   }
 

@@ -42,6 +42,12 @@ export function needsRows({ keys, tags }: Target): boolean {
   return keys !== undefined || tags !== undefined
 }
 
+/** Clears each cache of these targets once. */
+export async function clearAll(targets: readonly Target[]): Promise<void> {
+  const caches = new Set(targets.map(({ cache }) => cache))
+  await Promise.all([...caches].map(cache => cache.clear()))
+}
+
 /** `invalidateTag` takes no more. */
 const TAGS_AT_ONCE = 64
 /** The mesh refuses too many calls at once, and would do so in each attempt. */

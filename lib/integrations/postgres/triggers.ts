@@ -26,7 +26,7 @@ interface Found {
 // A trigger has its arguments as bytes, each with a zero byte at its end.
 const LOOK_UP = String.raw`SELECT json_agg(json_build_object(
   'table', name, 'exists', relation IS NOT NULL, 'release', proname,
-  'digest', concat_ws(' ', of_rows.oid, of_rows.xmin, of_truncate.xmin),
+  'digest', concat_ws(' ', of_rows.oid, of_rows.xmin, of_capture.xmin, of_truncate.xmin),
   'args', ARRAY(SELECT convert_from(decode(arg, 'escape'), getdatabaseencoding())
     FROM unnest((string_to_array(encode(of_rows.tgargs, 'escape'), E'\\000'))[:of_rows.tgnargs]) arg),
   'types', (SELECT json_object_agg(attname, coalesce(nullif(typbasetype, 0), atttypid)::regtype::text)
@@ -34,15 +34,16 @@ const LOOK_UP = String.raw`SELECT json_agg(json_build_object(
 ) ORDER BY position)::text AS answer
 FROM json_array_elements_text($1::text::json) WITH ORDINALITY asked (name, position)
 CROSS JOIN LATERAL (SELECT coalesce(to_regclass(quote_ident(name)), to_regclass(name)) AS relation) found
+LEFT JOIN pg_trigger of_capture ON of_capture.tgrelid = relation AND of_capture.tgname = 'cachemesh_capture' AND of_capture.tgenabled IN ('A', 'O')
 LEFT JOIN pg_trigger of_rows ON of_rows.tgrelid = relation AND of_rows.tgname = 'cachemesh_rows' AND of_rows.tgenabled IN ('A', 'O')
 LEFT JOIN pg_trigger of_truncate ON of_truncate.tgrelid = relation AND of_truncate.tgname = 'cachemesh_truncate' AND of_truncate.tgenabled IN ('A', 'O')
-LEFT JOIN pg_proc ON pg_proc.oid = of_rows.tgfoid AND of_truncate.oid IS NOT NULL`
+LEFT JOIN pg_proc ON pg_proc.oid = of_rows.tgfoid AND of_capture.oid IS NOT NULL AND of_truncate.oid IS NOT NULL`
 
 /**
  * The removal of nothing needs the same rights as that of old changes. Each connection begins with it, so it must not
  * wait long for a lock: PostgreSQL would go on waiting after the client has disconnected.
  */
-const TRY_RIGHTS = `DO $$ BEGIN SET LOCAL lock_timeout = '2s'; DELETE FROM cachemesh.changes WHERE xid < '0'::xid8; END $$`
+const TRY_RIGHTS = `DO $$ BEGIN SET LOCAL lock_timeout = '2s'; DELETE FROM cachemesh.changes WHERE source = ''; END $$`
 
 const DENIED = '42501'
 const READ_ONLY = '25006'
