@@ -57,7 +57,7 @@ export interface Following {
   readonly lagMs: number
   /**
    * Resolves when all changes that were committed before the call have been invalidated in this region. Await it between
-   * a write and a read that must see the write. It works in any process, and usually takes one polling interval of 25 ms.
+   * a write and a read that must see the write. It works in any process, and usually takes 25 to 50 ms.
    *
    * @example await following.caughtUp()
    */

@@ -13,7 +13,7 @@
  * So each change is read as soon as it is committed, also while another transaction stays open for hours.
  *
  * The changes of each table are counted first. A table with too many is not read at all: its caches are cleared, so that
- * later changes do not wait behind a bulk update. The index begins with the table, so skipping them costs nothing.
+ * later changes do not wait behind a bulk update. The index begins with the table, so skipping them is cheap.
  */
 import type { Connection } from './connection.ts'
 
@@ -80,12 +80,11 @@ const AT = `'at', extract(epoch FROM clock_timestamp())`
 
 const NOW = `SELECT json_build_object(${AT}, 'snapshot', pg_current_snapshot()::text)::text AS answer`
 
-/** It stops counting at the limit, so its time does not depend on the size of a bulk update. */
+/** It stops counting at the limit. With ORDER BY and outdated statistics, PostgreSQL would first sort all changes. */
 const COUNT = `SELECT json_build_object(${AT}, 'counts', (
   SELECT json_agg((SELECT count(*) FROM (
-    SELECT FROM unnest($2::text::xid8[], $3::text::xid8[]) xids (first_xid, end_xid), LATERAL (
-      SELECT FROM cachemesh.changes WHERE source = name AND xid >= first_xid AND xid < end_xid
-      ORDER BY xid, id LIMIT ${CHANGES_MAX + 1}
+    SELECT FROM unnest($2::text::xid8[], $3::text::xid8[]) ranges (first_xid, end_xid), LATERAL (
+      SELECT FROM cachemesh.changes WHERE source = name AND xid >= first_xid AND xid < end_xid LIMIT ${CHANGES_MAX + 1}
     ) found LIMIT ${CHANGES_MAX + 1}
   ) capped) ORDER BY position) FROM unnest($1::text::text[]) WITH ORDINALITY sources (name, position)
 ))::text AS answer`
