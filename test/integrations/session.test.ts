@@ -138,6 +138,7 @@ describe('sessionStore', () => {
     await call(t, done => first.set('a', { cookie: { expires: inMs(60_000) } }, done))
     const before = await expiry()
     await call(t, done => first.touch('a', { cookie: { expires: inMs(3_600_000) } }, done))
+    await t.run('100ms')
     expect((await expiry()) - before).toBeGreaterThan(3_500_000)
   })
 
