@@ -21,7 +21,6 @@ const stopTimer = clearTimeout
 const nextTurn = setImmediate
 const nextTick = process.nextTick.bind(process)
 const nextJob = queueMicrotask
-const turnMs = turnTime(monotonicMs, nextTick)
 
 /** A timer that is so late fires after a turn in which this process was blocked. */
 const LATE_MS = 50
@@ -37,7 +36,7 @@ const LONG_MS = 100
  */
 export function nodeClock(): Clock {
   const defer = (fn: () => void): void => void nextTurn(fn)
-  return { monotonic: () => monotonicMs(), turnMs, wall: () => wallMs(), cpuMs, after, defer }
+  return { monotonic: () => monotonicMs(), wall: () => wallMs(), cpuMs, after, defer }
 }
 
 function cpuMs(): number {
@@ -68,58 +67,6 @@ function after(ms: number, fn: () => void): Cancel {
   return () => {
     isCancelled = true
     stopTimer(timer)
-  }
-}
-
-/** Two readings of the clock are close if at most this time lies between them. */
-const CLOSE_MS = 0.1
-const SHARED_MAX = 64
-
-/**
- * The time of a turn, for callers that ask very often. A reading of the clock takes as long as all other work of a read
- * that this process answers itself. So calls in quick succession share one reading:
- *
- * - They share it only within a turn. `process.nextTick` reports its end, at the latest when the promise jobs of the
- *   turn are done. No message or timer is handled before that.
- * - At most `SHARED_MAX` calls share it. So time passes even in a turn with endless promise jobs.
- * - They share it only after close readings. Each close reading about doubles the number of calls that may share the
- *   next one. A single call reads the clock itself and schedules no tick.
- *
- * So a caller sees the time that its turn has spent, with one exception. If the turn blocks amid very many calls, up to
- * `SHARED_MAX` more calls get the time from before. Nothing has come in from outside meanwhile.
- *
- * Not promised: the current time. A decision that needs it reads the clock itself.
- *
- * `readClock` is a monotonic clock. `atTurnEnd` runs its function before anything comes in from outside.
- */
-export function turnTime(readClock: () => number, atTurnEnd: (fn: () => void) => void): () => number {
-  let lastMs = Number.NEGATIVE_INFINITY
-  /** The number of calls that may share the last reading, in all and still. */
-  let sharesGranted = 0
-  let sharesLeft = 0
-  let isEndAwaited = false
-
-  const endTurn = (): void => {
-    sharesLeft = 0
-    isEndAwaited = false
-  }
-
-  const readAgain = (): number => {
-    const nowMs = readClock()
-    sharesGranted = nowMs - lastMs <= CLOSE_MS ? Math.min(2 * sharesGranted + 1, SHARED_MAX) : 0
-    lastMs = nowMs
-    sharesLeft = sharesGranted
-    if (sharesGranted > 0 && !isEndAwaited) {
-      isEndAwaited = true
-      atTurnEnd(endTurn)
-    }
-    return nowMs
-  }
-
-  return () => {
-    if (sharesLeft === 0) return readAgain()
-    sharesLeft--
-    return lastMs
   }
 }
 

@@ -22,6 +22,7 @@ export interface MeshSettings {
   readonly announce: readonly string[] | undefined
   readonly sources: readonly DiscoverySource[]
   readonly memoryBytes: number
+  readonly nearMemoryBytes: number
   readonly weight: number
   /** The keys are in a second member, which has a thread of its own. */
   readonly thread: boolean
@@ -132,6 +133,13 @@ export const MESH_OPTIONS = {
         ? Math.floor(Math.min(DEFAULT_MEMORY_BYTES_MAX, around.memoryBytes * 0.15))
         : memoryBytes(given, what)
   })),
+  /**
+   * The most that the near copies of all caches take in this process, in addition to `memory`. To remember who has copies
+   * of its own keys, a member uses up to half as much again. Default a third of `memory`.
+   */
+  nearMemory: option(undefined as Bytes | undefined, (given, what, { checked }) => ({
+    nearMemoryBytes: given === undefined ? Math.floor((checked.memoryBytes as number) / 3) : memoryBytes(given, what)
+  })),
   /** The share of keys in proportion to other members. A member of weight 0 has none. Default 1. */
   weight: option(undefined as number | undefined, (given, what, { checked }) => ({
     weight: checkWeight(given, what, checked.listen === false && checked.sources?.length !== 0)
@@ -211,8 +219,8 @@ export interface MeshOptions extends GivenOptions<typeof MESH_OPTIONS> {
  * may be missing there. So only options that concern this process alone stay.
  */
 export function optionsInBuild(options: MeshOptions): MeshOptions {
-  const { name, memory, timeout, log } = { ...options }
-  return { name, memory, timeout, log, listen: false }
+  const { name, memory, nearMemory, timeout, log } = { ...options }
+  return { name, memory, nearMemory, timeout, log, listen: false }
 }
 
 export function meshSettings(options: MeshOptions, around: Surroundings): MeshSettings {

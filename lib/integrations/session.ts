@@ -64,7 +64,7 @@ export function sessionStore<Base extends EventEmitter>(
 ): Base & SessionStore {
   checkMesh(mesh)
   if (typeof Store?.prototype?.on !== 'function') throw notStore(Store)
-  // A near copy would keep a session alive for a moment after the user has logged out.
+  // Nearly every request changes the expiry of its session, so near copies would cost more than they save.
   const sessions = mesh.cache<Json>(name, { ttl, backups: 1, backupAcks: 1, near: false, regions: 'copy' })
 
   /**

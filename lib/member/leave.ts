@@ -68,7 +68,7 @@ async function finishCalls({ clock, client, singleFlight, leasedLoads }: Modules
 
 /** Gives the records to other members, and says goodbye. */
 async function handOver(modules: Modules, untilMs: number, extraMs: number, held: Rebalanced): Promise<LeaveResult> {
-  const { clock, store, membership, partitions, links, gates, reads } = modules
+  const { clock, store, membership, partitions, links, gates, reads, near } = modules
   await partitions.handOver(untilMs, extraMs, held)
   // Other members count the origin calls of this one only while it is linked. So these calls must complete first.
   if (links.peers().length > 0) await waitUntil(clock, untilMs, () => gates.running === 0)
@@ -78,6 +78,7 @@ async function handOver(modules: Modules, untilMs: number, extraMs: number, held
   const remaining = await partitions.handOver(untilMs, extraMs, held)
   const hasHandedOver = store.size === 0
   const leftMs = untilMs - clock.monotonic()
+  near.stop()
   await membership.leave(Math.min(Math.max(GOODBYE_MS_MIN, leftMs), leftMs + extraMs), hasHandedOver)
   return remaining
 }

@@ -71,6 +71,8 @@ export class Partitions {
   readonly merged = new Signal<StoredRecord>()
   /** A write has lost in a merge. `isApart`: both sides of a split have written the key. It may be told several times. */
   readonly lost = new Signal<{ readonly record: StoredRecord; readonly isApart: boolean }>()
+  /** This member has stopped leading a partition, if only to take it over again. */
+  readonly resigned = new Signal<void>()
   readonly rebalanced = new Signal<Rebalanced>()
   /** The log of a partition has another entry, and this member is its primary. */
   readonly logGrown = new Signal<StoredRecord>()
@@ -379,8 +381,8 @@ export class Partitions {
   }
 
   #progressed(partition: Partition): void {
-    if (partition.role === 'follower') this.#own.delete(partition)
-    else this.#own.add(partition)
+    if (partition.role !== 'follower') this.#own.add(partition)
+    else if (this.#own.delete(partition)) this.resigned.emit()
     this.#syncing.update(partition)
     this.#acks.progressed(partition)
     this.#syncing.wake(partition)

@@ -98,7 +98,6 @@ export class World {
     const monotonic = (): number => (process.clocksStoppedAtMs ?? this.#awakeMs) - process.clocksStoodMs - bornMs
     return {
       monotonic,
-      turnMs: monotonic,
       wall: () => WALL_START_MS + bornMs + monotonic() + this.#sleptMs + process.wallSkewMs,
       cpuMs: () => process.cpuMs,
       after: (ms, fn) => this.after(Math.max(ms, 0.001), process, fn, true),

@@ -114,11 +114,6 @@ export class MeshClock {
     return Math.max(monotonicMs * this.#rate + this.#offsetMs, this.#lastStamp / COUNTS_PER_MS)
   }
 
-  /** The same, but it may be the time of an earlier moment of this turn (`Clock.turnMs`). */
-  turnMs(): number {
-    return this.at(this.#clock.turnMs())
-  }
-
   /**
    * Converts a time of the mesh clock to the wall clock of this machine, for comparison with `Date.now()`. Its distance
    * from now stays the same.

@@ -5,7 +5,6 @@ import { MeshError } from '../../base/errors.ts'
 import { traced } from '../../base/ports/tracing.ts'
 import type { Broadcast } from '../../cache/client/broadcast.ts'
 import type { LongCalls } from '../../cache/client/long-calls.ts'
-import type { NearCaches } from '../../cache/near-cache/near-caches.ts'
 import { type CacheDefinition, mayBeStale } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import { ALL_CACHES } from '../../store/range-tombstones.ts'
@@ -14,19 +13,17 @@ import { type ClearOptions, type DeleteOptions, prefixOf, runCall } from '../cal
 interface ClearDeps extends Pick<Context, 'tracing' | 'timeoutMs'> {
   readonly broadcast: Broadcast
   readonly longCalls: LongCalls
-  readonly near: NearCaches
 }
 
 /** Drops all values of a cache or counter, or those under a prefix. */
 export async function clearKeys(
-  { broadcast, longCalls, near, timeoutMs }: ClearDeps,
+  { broadcast, longCalls, timeoutMs }: ClearDeps,
   definition: CacheDefinition,
   options: ClearOptions | undefined
 ): Promise<void> {
   const soft = options?.soft === true && mayBeStale(definition)
   const cleared = { kind: 'prefix', texts: [prefixOf(options, definition.name)], soft } as const
-  const work = runCall(timeoutMs, options, ms => longCalls.track(broadcast.clear(definition, cleared, ms)))
-  await (soft || cleared.texts[0] === '' ? droppingNear(work, near, definition) : work)
+  await runCall(timeoutMs, options, ms => longCalls.track(broadcast.clear(definition, cleared, ms)))
 }
 
 /** All caches, even those that only other processes have declared. */
@@ -34,7 +31,7 @@ const EVERY_CACHE = { name: '', namespace: ALL_CACHES } as const
 
 /** Drops all values with one of these tags from a cache, or without a definition, from all caches. */
 export async function invalidateTags(
-  { broadcast, longCalls, near, tracing, timeoutMs }: ClearDeps,
+  { broadcast, longCalls, tracing, timeoutMs }: ClearDeps,
   definition: CacheDefinition | undefined,
   tags: string | readonly string[],
   options: DeleteOptions | undefined
@@ -44,20 +41,11 @@ export async function invalidateTags(
   const texts = decodeTags(encodeTags(typeof tags === 'string' ? [tags] : tags, tagsText(definition)))
   if (texts.length === 0) return
   const soft = options?.soft === true && (definition === undefined || mayBeStale(definition))
-  const work = traced(
+  await traced(
     tracing.invalidateTag,
     () => ({ cache: definition?.name, key: texts.join(' ') }),
     () => runCall(timeoutMs, options, ms => longCalls.track(broadcast.clear(target, { kind: 'tag', texts, soft }, ms)))
   )
-  await (soft ? droppingNear(work, near, definition) : work)
-}
-
-/**
- * Drops all near entries afterwards. A tombstone invalidates only those that are read, and a soft call leaves
- * none.
- */
-function droppingNear(work: Promise<void>, near: NearCaches, definition: CacheDefinition | undefined): Promise<void> {
-  return work.finally(() => (definition === undefined ? near.dropAll() : near.written(definition.namespace)))
 }
 
 function tagsText(definition: CacheDefinition | undefined): string {

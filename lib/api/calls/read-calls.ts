@@ -67,16 +67,11 @@ export class CacheReader {
         decodeAnswer
       )
     options?.signal?.throwIfAborted()
-    const entry = this.#reads.nearEntry(definition, key, options?.from)
-    if (entry?.isShared === true) return Promise.resolve(entry.value)
-    let here: Stored | NearEntry | undefined = entry
+    const encodedKey = encodeKey(key, definition.name)
+    const here = this.#inProcess(definition, encodedKey, options?.from)
     if (here === undefined) {
-      const encodedKey = encodeKey(key, definition.name)
-      here = this.#reads.readHere(definition, key, encodedKey)
-      if (here === undefined) {
-        const request = readRequestOf(definition, key, readOptions ?? readOptionsOf(definition, options), encodedKey)
-        return this.#ask(request, options, decodeAnswer)
-      }
+      const request = readRequestOf(definition, key, readOptions ?? readOptionsOf(definition, options), encodedKey)
+      return this.#ask(request, options, decodeAnswer)
     }
     try {
       return Promise.resolve(decodeAnswer(definition, key, here))
@@ -93,12 +88,11 @@ export class CacheReader {
 
   /** The value, if it is in this process. */
   peek(definition: CacheDefinition, key: Key): unknown {
-    const entry = this.#reads.nearEntry(definition, key, undefined)
-    return decodeAnswer(
-      definition,
-      key,
-      entry ?? this.#reads.readHere(definition, key, encodeKey(key, definition.name))
-    )
+    return decodeAnswer(definition, key, this.#inProcess(definition, encodeKey(key, definition.name), undefined))
+  }
+
+  #inProcess(definition: CacheDefinition, encodedKey: string, from: From): Stored | NearEntry | undefined {
+    return this.#reads.nearEntry(definition, encodedKey, from) ?? this.#reads.readHere(definition, encodedKey)
   }
 
   async many(definition: CacheDefinition, { name, keys: given, readOptions, options }: ManyCall): Promise<unknown[]> {

@@ -3,10 +3,12 @@
  * reference is made from it, and a metric for Prometheus has the name of its number.
  */
 export class Stats {
-  /** Replies that let the reader keep a hot key in its near cache. */
-  hotKeyHintsTotal = 0
-  /** Changes sent by gossip to the near caches of other members. */
+  /** Invalidations and new values for the near copies of other members, one for each holder. */
   invalidationsSentTotal = 0
+  /** Broadcast invalidations that were sent again over a link, because the holder had not confirmed them in time. */
+  invalidationsRepeatedTotal = 0
+  /** Writes and clears that waited more than 25 ms for a member with a near copy. That member is busy, frozen or cut off. */
+  slowHolderWaitsTotal = 0
   /** Reads answered with a value past its TTL, because the load took longer than softTimeout. */
   softTimeoutsTotal = 0
   /** Reads that were also sent to a backup, because the primary of the key was slow to answer. */
@@ -169,11 +171,11 @@ export interface Gauges {
   readonly regionPartitionsWaiting: number
   /** Records stored in this member. */
   readonly records: number
-  /** Near entries stored in this process, also those for its own keys. */
+  /** Near copies in this process. That includes invalidated ones until they are replaced, and those of its own keys. */
   readonly nearEntries: number
-  /** Bytes that the near entries take, in addition to the records. */
+  /** Bytes that the near copies take, in addition to the records. At most `nearMemory`. */
   readonly nearBytes: number
-  /** Keys of this member that are read so often that their readers may keep them near. */
+  /** Keys of this member that others read at least 100 times a second, and far more often than the rest. */
   readonly hotKeys: number
   /** Running loads for keys of this member. */
   readonly loadsInProgress: number

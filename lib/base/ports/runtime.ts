@@ -7,10 +7,6 @@
  * Time.
  *
  * - `monotonic()` starts above 0 and never goes back. It decides everything: deadlines, expiry, silence.
- * - `turnMs()` is `monotonic()` of now or of an earlier moment of this turn. It never goes back either. It serves
- *   callers that ask so often that a look at the clock would be most of their work. Nothing comes in from outside
- *   within a turn. So each decision could also have been made at that earlier moment, by a caller that was slow to
- *   answer.
  * - `wall()` may jump. It informs people and seeds versions, and decides nothing.
  * - `cpuMs()` is the CPU time that this process has used, in all its threads. It never goes back.
  * - `after(ms, fn)` runs `fn` once, never in the same turn and not before `ms` have passed. Its `Cancel` may be called
@@ -21,7 +17,6 @@
  */
 export interface Clock {
   monotonic(): number
-  turnMs(): number
   wall(): number
   cpuMs(): number
   after(ms: number, fn: () => void): Cancel

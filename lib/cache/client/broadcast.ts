@@ -30,6 +30,7 @@ import type { MessageOf } from '../../cluster/rpc/messages.ts'
 import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import type { Store } from '../../store/store.ts'
+import type { Broadcasts } from '../near-cache/broadcasts.ts'
 import { tombstonesOf } from '../primary/clears.ts'
 import { KEYS_PER_PAGE } from '../primary/key-pages.ts'
 import { type AskDeps, askMember } from './ask-member.ts'
@@ -44,6 +45,7 @@ const OPEN_ROUNDS_MAX = 1_024
 
 export interface BroadcastDeps extends AskDeps, Pick<Context, 'meshClock'> {
   readonly store: Pick<Store, 'addRangeTombstone'>
+  readonly broadcasts: Pick<Broadcasts, 'cleared'>
 }
 
 type Definition = Pick<CacheDefinition, 'name' | 'namespace'>
@@ -81,10 +83,7 @@ export class Broadcast {
         asked.map(member => this.#clearAt(member, definition, target, 0, leftMs() / 2))
       )
       const stamp = this.#deps.meshClock.stamp()
-      // This member may be primary of nothing and still hold records.
-      if (!target.soft)
-        for (const tombstone of tombstonesOf({ ...target, namespace: definition.namespace, stamp }, this.#deps))
-          this.#deps.store.addRangeTombstone(tombstone)
+      if (!target.soft) this.#announce({ ...target, namespace: definition.namespace, stamp })
       const results = await Promise.allSettled(
         asked.map(member => this.#clearAt(member, definition, target, stamp, leftMs()))
       )
@@ -99,6 +98,14 @@ export class Broadcast {
       if (failures.length === 0) continue
       const ids = topology.dataMembers().flatMap(member => (confirmed.has(processOf(member)) ? [member.id] : []))
       throw notConfirmed(topology, definition, target, ids, failures)
+    }
+  }
+
+  /** This member may be primary of nothing and still hold records. The broadcast also reaches members without keys. */
+  #announce(clear: Omit<MessageOf<'clear'>, 'type'>): void {
+    for (const tombstone of tombstonesOf(clear, this.#deps)) {
+      this.#deps.store.addRangeTombstone(tombstone)
+      this.#deps.broadcasts.cleared(tombstone)
     }
   }
 

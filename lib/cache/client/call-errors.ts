@@ -121,6 +121,15 @@ export function outcomeUnknown(
   )
 }
 
+/** For a write whose deadline was shorter than the lease of a holder that did not answer (PROTOCOL N3). */
+export function holderLate(names: Names, { name }: About, member: PeerId, isRepeatable: boolean): MeshError {
+  return new MeshError(
+    'ERR_MESH_TIMEOUT',
+    `The write has reached its primary, but member ${names.nameOf(member)} has not confirmed it in time (cache '${name}'). That member may return its near copy of the old value for up to 2 s. Raise timeout to wait for that, or look at the health of that member.`,
+    { cache: name, member, outcome: 'unknown', retryable: isRepeatable }
+  )
+}
+
 /** For a write that was made, but that fewer backups have than its caller asked for. */
 export function tooFewBackups(
   names: Names,

@@ -5,9 +5,10 @@
  *                ├─ a value                                                                         ─▶ answer
  *                ├─ absent ─▶ the next one; the last one may load if the primary cannot be reached  ─▶ answer
  *                └─ no other member has a value, and the primary cannot be reached ─▶ what is here  ─▶ answer
- *   hedge:    the primary is slow ─▶ ask the first healthy backup too; only a value ends the wait
+ *   hedge:    the primary falls silent ─▶ ask the first healthy backup too; only a value ends the wait
  *
- * Only hedges of a slow primary count against the `HedgeBudget`. If this member is a backup of the key, it looks into
+ * A backup may lack a write that has resolved. So a primary that is merely slow is hedged only in a cache whose writes
+ * wait for their backups, and only such hedges count against the `HedgeBudget`. If this member is a backup of the key, it looks into
  * its own store, without a message.
  *
  * A read that wants a value loaded anew needs the primary, and never asks backups.
@@ -16,6 +17,7 @@ import type { Cancel } from '../../base/ports/runtime.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { CallFailed, OpenCall, Slowness } from '../../cluster/rpc/client.ts'
 import type { MessageOf, Reply } from '../../cluster/rpc/messages.ts'
+import { hasCurrentBackups } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import type { BackupReads } from '../primary/backup-reads.ts'
 import {
@@ -68,7 +70,8 @@ export class Backups {
     const { budget, client, stats, topology } = this.#deps
     const replicas = topology.replicasOf(read.partition, read.request.definition.backups)
     const peer = replicas.find(peer => peer !== slow && topology.isHealthy(peer))
-    if (peer === undefined || (why === 'slow' && !budget.spend())) return undefined
+    if (peer === undefined) return undefined
+    if (why === 'slow' && !(hasCurrentBackups(read.request.definition) && budget.spend())) return undefined
     stats.readsHedgedTotal++
     const terms = { mayLoad: false, canAskOthers: () => true }
     const call = this.ask(peer, read, terms, reply => isValue(reply) && onValue(reply))

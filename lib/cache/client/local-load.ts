@@ -2,7 +2,7 @@
  * A load in this process, for a read that the mesh does not answer (PROTOCOL Q4). A read with a loader never fails
  * because of the mesh, and never waits long for it.
  *
- *   100 ms without an answer ─▶ does a healthy member load the value or answer earlier reads, or does the partition move?
+ *   150 ms without an answer ─▶ does a healthy member load the value or answer earlier reads, or does the partition move?
  *                                 ├─ yes ─▶ wait as long again, then check again
  *                                 └─ no  ─▶ load here; the first value is the answer, from here or from the mesh
  *   the mesh has failed the read ─▶ load here; if that fails too, the caller gets the error of the loader
@@ -10,7 +10,7 @@
  * One load serves all callers of this process, and its result serves later ones for two seconds. The origin gate counts
  * it like any other load. The mesh does not store the result, because only the primary knows of later writes.
  *
- * The 100 ms are for a quick mesh. A member that stalls again and again gets more, and so do all others while this
+ * The 150 ms are for a quick mesh. A member that stalls again and again gets more, and so do all others while this
  * process is slow or new (`cluster/rpc/client.ts`). Otherwise an overloaded mesh, or a deploy, would send every read to the
  * origin.
  */

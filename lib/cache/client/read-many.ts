@@ -13,6 +13,7 @@ import { pause, unlessAborted } from '../../base/async.ts'
 import type { Key } from '../../base/codec/keys.ts'
 import { Undecodable } from '../../base/codec/values.ts'
 import { MeshError } from '../../base/errors.ts'
+import { getOrMake } from '../../base/get-or-make.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
 import { CallFailed, type Slowness } from '../../cluster/rpc/client.ts'
 import { KEYS_MAX, type MessageOf, type Reply } from '../../cluster/rpc/messages.ts'
@@ -38,7 +39,7 @@ const ITEM_BYTES = 32
 export interface ReadManyDeps extends Pick<Context, 'clock' | 'client' | 'topology' | 'timeoutMs'> {
   readonly primary: Pick<Primary, 'isAbsent'>
   readonly reads: Pick<Reads, 'read' | 'readHere' | 'loadInstead'>
-  readonly near: Pick<NearCaches, 'answered'>
+  readonly near: Pick<NearCaches, 'granted'>
   readonly sessionVersions: SessionVersions
   readonly longCalls: LongCalls
 }
@@ -114,6 +115,8 @@ interface PlacedKey {
   readonly partition: number
 }
 
+type KeysByPrimary = Map<PeerId, PlacedKey[]>
+
 /** The keys of a call that one request asks for. */
 interface Asked {
   readonly primary: PeerId
@@ -133,12 +136,19 @@ export class ReadMany {
   }
 
   /**
-   * Returns the results in the order of the keys. It rejects with the reason of the signal, or if the values exceed the
-   * budget.
+   * Returns the results in the order of the keys. It fails with the reason of the signal, or if the values exceed the
+   * budget. If all values are in this process, it needs no promise.
    */
-  read(request: ManyRequest): Promise<KeyResult[]> {
+  read(request: ManyRequest): KeyResult[] | Promise<KeyResult[]> {
+    request.signal?.throwIfAborted()
+    const found = new Array<KeyState>(request.encodedKeys.length).fill('alone')
+    const remote = this.#readInProcess(request, found)
+    if (found.every(state => typeof state === 'object' && 'value' in state)) {
+      request.budget.check(request.definition.name)
+      return found as KeyResult[]
+    }
     const shares = this.#sharesOf(request)
-    const read = () => this.#read(request, shares)
+    const read = () => this.#readRest(request, found, remote, shares)
     return this.#deps.longCalls.track(shares === undefined ? read() : shares.duringCall(read))
   }
 
@@ -149,12 +159,16 @@ export class ReadMany {
     return this.#loadShares.get(definition.namespace)
   }
 
-  async #read(request: ManyRequest, shares: LoadShares | undefined): Promise<KeyResult[]> {
+  async #readRest(
+    request: ManyRequest,
+    found: KeyState[],
+    remote: KeysByPrimary,
+    shares: LoadShares | undefined
+  ): Promise<KeyResult[]> {
     const { clock } = this.#deps
     const { definition, encodedKeys, budget, signal, timeoutMs = Number.POSITIVE_INFINITY } = request
-    const found = new Array<KeyState>(encodedKeys.length).fill('alone')
     const askUntilMs = clock.monotonic() + Math.min(timeoutMs, this.#deps.timeoutMs * TIMEOUT_FACTOR)
-    await unlessAborted(signal, () => Promise.all(this.#askPrimaries(request, found, askUntilMs)))
+    await unlessAborted(signal, () => Promise.all(this.#askPrimaries(request, found, remote, askUntilMs)))
     const hasCapacity = (index: number, running: number): boolean =>
       running < (found[index] === 'large' ? budget.largeReadsMax : SINGLE_READS_MAX) &&
       (shares?.hasCapacity(encodedKeys[index] as string, running, definition.loadConcurrency) ?? true)
@@ -183,54 +197,53 @@ export class ReadMany {
 
   async #readAlone(request: ManyRequest, index: number, undecodable: Undecodable | undefined): Promise<KeyState> {
     const { from, timeoutMs, beganMs } = request
-    const reads = request.keepsNear ? request.cacheReads : this.#deps.reads
     const single = singleRead(request, index)
     if (timeoutMs !== undefined && this.#deps.clock.monotonic() >= beganMs + timeoutMs)
       return { error: timedOut(single, timeoutMs) }
-    const read = undecodable
-      ? this.#deps.reads.loadInstead(undecodable, single, request)
-      : reads.read(single, request, from)
+    const { reads } = this.#deps
+    const ask = () => (request.keepsNear ? request.cacheReads.read(single, request, from) : reads.read(single, request))
+    const read = undecodable ? reads.loadInstead(undecodable, single, request) : ask()
     const result = await read.catch((error: unknown) => ({ error }))
     return result === undefined || 'error' in result ? result : taken(request, index, result)
   }
 
-  /** Notes the values that are in this process, and asks the primaries of the other keys for theirs. */
-  #askPrimaries(request: ManyRequest, found: KeyState[], untilMs: number): Promise<void>[] {
-    const { definition, keys, encodedKeys, cacheReads } = request
+  /** Notes the values that are in this process, and returns the keys that other members have to be asked for. */
+  #readInProcess(request: ManyRequest, found: KeyState[]): KeysByPrimary {
+    const { definition, encodedKeys, cacheReads } = request
     const { topology } = this.#deps
-    const byPrimary = new Map<PeerId | undefined, PlacedKey[]>()
-    for (let index = 0; index < encodedKeys.length; index++) {
-      const near = cacheReads.nearEntry(definition, keys[index] as Key, request.from)
+    const remote: KeysByPrimary = new Map()
+    for (const [index, encodedKey] of encodedKeys.entries()) {
+      const near = cacheReads.nearEntry(definition, encodedKey, request.from)
       if (near !== undefined) {
         found[index] = taken(request, index, near)
         continue
       }
-      const partition = topology.partitionOf(definition.namespace, encodedKeys[index] as string)
+      const partition = topology.partitionOf(definition.namespace, encodedKey)
       const primary = topology.primaryOf(partition)
-      const placed = byPrimary.get(primary)
-      if (placed === undefined) byPrimary.set(primary, [{ index, partition }])
-      else placed.push({ index, partition })
+      if (primary === topology.self) found[index] = this.#readHere(request, index)
+      else if (primary !== undefined) getOrMake(remote, primary, () => []).push({ index, partition })
     }
-    const calls: Promise<void>[] = []
-    for (const [primary, placed] of byPrimary) {
-      if (primary === undefined) continue
-      if (!(needsPrimary(request) ? topology.isReachable(primary) : topology.isHealthy(primary))) continue
-      if (primary === topology.self) for (const { index } of placed) found[index] = this.#readHere(request, index)
-      else
-        for (let from = 0; from < placed.length; from += KEYS_MAX)
-          calls.push(this.#ask(primary, placed.slice(from, from + KEYS_MAX), request, found, untilMs))
-    }
-    return calls
+    return remote
   }
 
   #readHere(request: ManyRequest, index: number): KeyState {
-    const { definition, keys, encodedKeys, cacheReads } = request
+    const { reads, primary, topology } = this.#deps
+    const { definition, encodedKeys, cacheReads } = request
     const encodedKey = encodedKeys[index] as string
-    const found = request.keepsNear
-      ? cacheReads.readHere(definition, keys[index] as Key, encodedKey)
-      : this.#deps.reads.readHere(definition, encodedKey)
+    const found = (request.keepsNear ? cacheReads : reads).readHere(definition, encodedKey)
     if (found !== undefined) return taken(request, index, found)
-    return this.#deps.primary.isAbsent(definition.namespace, encodedKey) ? 'absent' : 'alone'
+    return topology.isCertain() && primary.isAbsent(definition.namespace, encodedKey) ? 'absent' : 'alone'
+  }
+
+  #askPrimaries(request: ManyRequest, found: KeyState[], remote: KeysByPrimary, untilMs: number): Promise<void>[] {
+    const { topology } = this.#deps
+    const calls: Promise<void>[] = []
+    for (const [primary, placed] of remote) {
+      if (!(needsPrimary(request) ? topology.isReachable(primary) : topology.isHealthy(primary))) continue
+      for (let from = 0; from < placed.length; from += KEYS_MAX)
+        calls.push(this.#ask(primary, placed.slice(from, from + KEYS_MAX), request, found, untilMs))
+    }
+    return calls
   }
 
   #ask(
@@ -250,7 +263,7 @@ export class ReadMany {
     const { namespace, counters } = definition
     const takePart = (part: MessageOf<'found'>): void => this.#takePart(part, asked, request, found)
     const keys = placed.map(({ index }) => encodedKeys[index] as string)
-    const nearReads = request.keepsNear ? request.cacheReads.takeReads(definition, keys) : []
+    const keepsCopy = request.keepsNear && request.cacheReads.asking(definition, keys, request.from)
     const askForRest = () => this.#ask(primary, placed.slice(asked.answered), request, found, untilMs)
     return new Promise(resolve => {
       const onSlow = (why: Slowness): void => {
@@ -259,7 +272,7 @@ export class ReadMany {
         resolve()
       }
       const terms = { timeoutMs, untilMs, onPart: takePart, onSlow }
-      const call = client.begin(primary, { type: 'readMany', namespace, keys, nearReads, needsBytes }, terms, reply => {
+      const call = client.begin(primary, { type: 'readMany', namespace, keys, keepsCopy, needsBytes }, terms, reply => {
         if (request.signal?.aborted === true) return resolve()
         // The next request needs time for its answer too.
         const hasTime = untilMs - clock.monotonic() > 2 * OVERLOADED_PAUSE_MS
@@ -298,11 +311,11 @@ export class ReadMany {
       counters.reads.primary++
       sessionVersions.seen(partition, backups, stamp)
       const terms = part.near.at(nearPlace)
-      if (terms?.place === place && request.keepsNear) {
+      if (terms?.place === place) {
         nearPlace++
-        const { expiresAtMs, tags, isHot } = terms
-        const value = { bytes, negative, stamp, expiresAtMs, tags, stale: false, primary: asked.primary }
-        near.answered({ namespace, encodedKey, key: request.keys[index] as Key }, value, asked.beganMs, isHot)
+        const { expiresAtMs, tags, readLease } = terms
+        const read = { primary: asked.primary, readLease, beganMs: asked.beganMs }
+        near.granted(read, { namespace, key: encodedKey, partition }, { bytes, negative, stamp, expiresAtMs, tags })
       }
       found[index] = taken(request, index, { bytes, negative })
     }

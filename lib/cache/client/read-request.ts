@@ -29,8 +29,6 @@ export interface ReadRequest {
   readonly isExact?: true | undefined
   /** The mesh is not asked. Either its value cannot be decoded here, or it has just given no answer. */
   readonly isLocal?: true
-  /** Given if the answer may be kept near (`messages.ts`). */
-  readonly nearReads?: number
 }
 
 /** The part of a request that does not depend on the key. */
@@ -106,23 +104,9 @@ export function mayAskBackups({ definition, freshness }: ReadRequest): boolean {
   return definition.backups > 0 && (freshness === 'usual' || freshness === 'fresh')
 }
 
-export function requestOf({
-  definition,
-  encodedKey: key,
-  mode,
-  freshness,
-  nearReads = 0,
-  needsBytes
-}: ReadRequest): MessageOf<'read'> {
-  return {
-    type: 'read',
-    namespace: definition.namespace,
-    key,
-    mode,
-    freshness,
-    nearReads,
-    needsBytes: needsBytes ?? true
-  }
+export function requestOf(request: ReadRequest, keepsCopy: boolean): MessageOf<'read'> {
+  const { definition, encodedKey: key, mode, freshness, needsBytes = true } = request
+  return { type: 'read', namespace: definition.namespace, key, mode, freshness, keepsCopy, needsBytes }
 }
 
 /** Nearly every read completes with this. It names each field, because a spread would take as long as all the rest. */

@@ -3,7 +3,7 @@
  *
  *   next ─┬─ the primary is healthy ─▶ ask it ─┬─ a value · absent · loaded                  ─▶ answer
  *         │                             ▲      ├─ lease: load here, and tell the primary     ─▶ answer
- *         │                             │      ├─ slow: a backup is asked too, and is faster ─▶ answer
+ *         │                             │      ├─ silent: a backup is asked too, and answers ─▶ answer
  *         │                             │      ├─ not the primary: make both views equal     ─▶ next
  *         │                             │      ├─ it is still syncing                        ─▶ next
  *         │                             │      ├─ overloaded: wait a moment                  ─▶ next
@@ -15,7 +15,7 @@
  * After 2.5 times `timeout`, there is no next step, and the read fails as unavailable. This time begins again after a
  * wait for a load.
  *
- * Meanwhile, a read with a loader waits about 100 ms for the mesh, and then loads here (`local-load.ts`).
+ * Meanwhile, a read with a loader waits about 150 ms for the mesh, and then loads here (`local-load.ts`).
  *
  * No member forwards a request, so no two members wait for each other. Writes are sent by `write.ts`, because they wait
  * longer and must not be made twice.
@@ -90,7 +90,7 @@ export interface ReadDeps
   readonly backups: Backups
   readonly sessionVersions: SessionVersions
   readonly budget: HedgeBudget
-  readonly near: Pick<NearCaches, 'answered'>
+  readonly near: Pick<NearCaches, 'granted'>
   readonly handout: Handout
   readonly localLoads: Deadlines<LocalLoad>
   /** Reads that `softTimeout` has answered, and whose calls stay open for a lease. */
@@ -114,6 +114,8 @@ export class Read implements OpenRead {
   /** The result of a load under a lease. A caller whose time is over gets it, even if the primary lacks it yet. */
   loaded: Answer | FailedLoad | undefined
   isOver = false
+  /** This member wants a near copy of the value. */
+  keepsCopy = false
   readonly #deps: ReadDeps
   readonly #onOver: (read: Read) => void
 
@@ -304,7 +306,7 @@ export class Read implements OpenRead {
 
   #askSelf(onReply: (reply: Reply) => void): void {
     const { primary, topology } = this.#deps
-    const cancel = primary.read(topology.self, requestOf(this.request), reply => {
+    const cancel = primary.read(topology.self, requestOf(this.request, false), reply => {
       if (this.#isLoadingHere) this.#waitedForLoad()
       this.#isLoadingHere = reply.type === 'waiting'
       if (!this.#isLoadingHere) onReply(reply)
@@ -327,7 +329,7 @@ export class Read implements OpenRead {
     const mayHedge = mayAskBackups(request) && request.isExact !== true && this.#failover?.hasBegun !== true
     const loadMs = request.definition.loadTimeoutMs * 2
     const terms = { timeoutMs: this.attemptMs, loadMs, untilMs: this.#untilMs, onSlow: mayHedge ? hedge : notHedged }
-    const call = client.begin(primary, requestOf(request), terms, reply => {
+    const call = client.begin(primary, requestOf(request, this.keepsCopy), terms, reply => {
       cancelHedge?.()
       this.callEnded()
       onReply(reply)
@@ -388,7 +390,7 @@ export class Read implements OpenRead {
     this.#misroutes++
     if (primary === topology.self) return this.#nextAfter(topology.nextChange(VIEW_SYNC_MS_MAX))
     this.#wayThroughBackups()?.treatAsBackup(primary)
-    // No pause before the first round of backups. Otherwise the 100 ms pass, and the read calls the origin.
+    // No pause before the first round of backups. Otherwise the 150 ms pass, and the read calls the origin.
     if (this.#misroutes === 2) return this.#next()
     const changed = topology.nextChange(VIEW_SYNC_MS_MAX)
     this.#nextAfter(this.#misroutes === 1 ? Promise.race([topology.syncViewWith(primary), changed]) : changed)
@@ -418,10 +420,12 @@ export class Read implements OpenRead {
   #storedIn(hit: MessageOf<'hit'>, primary: PeerId): Answer {
     this.#noteSeen(hit.stamp)
     const answer = storedAnswer(hit, primary === this.#deps.topology.self ? 'local' : 'primary', primary)
-    const { definition, encodedKey, key, nearReads = 0 } = this.request
-    const { isHot = false, lease } = hit.details ?? {}
-    if (isHot || nearReads > 0)
-      this.#deps.near.answered({ namespace: definition.namespace, encodedKey, key }, answer, this.#beganMs, isHot)
+    const { readLease, lease } = hit.details ?? {}
+    if (readLease !== undefined) {
+      const { definition, encodedKey } = this.request
+      const key = { namespace: definition.namespace, key: encodedKey, partition: this.partition }
+      this.#deps.near.granted({ primary, readLease, beganMs: this.#beganMs }, key, answer)
+    }
     if (lease !== undefined) {
       // The loader may ask for this value at any time.
       retain(answer.bytes)

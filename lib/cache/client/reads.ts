@@ -11,7 +11,8 @@
  */
 
 import { callerBegan, callersEnded, whenAborted } from '../../base/async.ts'
-import { encodeKey, type Key } from '../../base/codec/keys.ts'
+import type { Key } from '../../base/codec/keys.ts'
+import { decodeRepacked, repack } from '../../base/codec/repack.ts'
 import { freeze, Undecodable } from '../../base/codec/values.ts'
 import { MeshError } from '../../base/errors.ts'
 import { release } from '../../base/memory.ts'
@@ -72,13 +73,14 @@ export class Reads {
     return found
   }
 
-  read(request: ReadRequest, limits: WaitLimits): Promise<Answer | undefined> {
+  /** `keepsCopy`: this member wants a near copy of the value. */
+  read(request: ReadRequest, limits: WaitLimits, keepsCopy = false): Promise<Answer | undefined> {
     if (limits.signal?.aborted === true) return Promise.reject(limits.signal.reason)
     if (this.#callers + this.#deps.handout.waitingCallers >= CALLERS_MAX)
       return Promise.reject(this.#overloaded(request))
     return new Promise((resolve, reject) => {
       const caller: Caller = { resolve, reject, clearLimits: undefined, isWaiting: true }
-      const read = this.#joinOrBegin(request, caller)
+      const read = this.#joinOrBegin(request, caller, keepsCopy)
       if (!read.isOver) this.#limitWait(read, caller, limits)
     })
   }
@@ -93,7 +95,7 @@ export class Reads {
     return this.read({ ...request, freshness: 'fresh', isLocal: true }, limits)
   }
 
-  #joinOrBegin(request: ReadRequest, caller: Caller): Read {
+  #joinOrBegin(request: ReadRequest, caller: Caller, keepsCopy: boolean): Read {
     const partition = this.#deps.topology.partitionOf(request.definition.namespace, request.encodedKey)
     const latest = this.#latest[partition]
     const isJoined = latest !== undefined && mayJoin(latest, request)
@@ -105,6 +107,7 @@ export class Reads {
     if (!isJoined) {
       // Noted first, because a read from the store of this member completes within the next call.
       this.#latest[partition] = read
+      read.keepsCopy = keepsCopy
       read.begin()
     }
     return read
@@ -185,7 +188,7 @@ export type From = 'near' | 'primary' | undefined
 
 /**
  * The reads of one cache: from its near cache, or else by a shared request. The near cache is looked up once for each
- * definition. A lookup by name costs as much as the rest of a near read.
+ * definition.
  */
 export class CacheReads {
   readonly #nearCaches: NearCaches
@@ -199,48 +202,42 @@ export class CacheReads {
   }
 
   /** The near entry of a key, if `from` allows one. */
-  nearEntry(definition: CacheDefinition, key: Key, from: From): NearEntry | undefined {
-    if (definition !== this.#definition) this.#setDefinition(definition)
-    const near = this.#near
-    if (near === undefined) return undefined
-    // Nearly all reads take this line. It is so short that the compiler inlines it.
-    if (from === undefined && typeof key === 'string') return near.entryOfText(key)
-    if (near.size === 0) return undefined
-    const encodedKey = encodeKey(key, definition.name)
-    if (from !== 'primary') return near.entryOf(encodedKey)
-    // The entry may be older than the answer.
-    near.drop(encodedKey)
-    return undefined
+  nearEntry(definition: CacheDefinition, encodedKey: string, from: From): NearEntry | undefined {
+    return from === 'primary' ? undefined : this.#nearOf(definition)?.entryOf(encodedKey)
   }
 
-  /** Like `Reads.readHere`. With the option `near`, callers share the frozen values of this member's keys too. */
-  readHere(definition: CacheDefinition, key: Key, encodedKey: string): Stored | NearEntry | undefined {
+  /** Like `Reads.readHere`. The value comes from a near entry if that is faster to decode. */
+  readHere(definition: CacheDefinition, encodedKey: string): Stored | NearEntry | undefined {
     const record = this.#reads.readHere(definition, encodedKey)
-    if (record === undefined || !definition.isFrozen || definition.near?.isForHot !== false) return record
-    return this.#nearCaches.of(definition.namespace)?.entryFor(key, record) ?? record
+    return record && (this.#nearOf(definition)?.entryFor(record) ?? record)
   }
 
   read(request: ReadRequest, limits: WaitLimits, from: From): Promise<Answer | NearEntry | undefined> {
-    const { definition, encodedKey, freshness } = request
-    if (definition !== this.#definition) this.#setDefinition(definition)
-    const near = freshness === 'warm' ? undefined : this.#near
-    if (near === undefined || limits.signal?.aborted === true) return this.#reads.read(request, limits)
-    const entry = from !== 'primary' && freshness !== 'refresh' ? near.entryOf(encodedKey) : undefined
+    const { definition, encodedKey, freshness, needsBytes } = request
+    if (freshness === 'warm' || limits.signal?.aborted === true) return this.#reads.read(request, limits)
+    const entry = freshness === 'refresh' ? undefined : this.nearEntry(definition, encodedKey, from)
     if (entry !== undefined) return Promise.resolve(entry)
-    const nearReads = near.takeReads(encodedKey)
-    return this.#reads.read(nearReads === 0 ? request : { ...request, nearReads }, limits)
+    const keepsCopy = this.asking(definition, [encodedKey], from)
+    return this.#reads.read(request, limits, keepsCopy && needsBytes !== false)
   }
 
-  /** `NearCache.takeReads` for each key of a request. Empty if all are 0. */
-  takeReads(definition: CacheDefinition, encodedKeys: readonly string[]): readonly number[] {
-    if (definition !== this.#definition) this.#setDefinition(definition)
-    const near = this.#near
-    return near === undefined || (near.isForHot && near.bytes === 0) ? [] : encodedKeys.map(key => near.takeReads(key))
+  /**
+   * The primary is asked for these keys now. Their copies go, because they may be older than the answer. Returns whether
+   * the answer is worth keeping.
+   */
+  asking(definition: CacheDefinition, encodedKeys: readonly string[], from: From): boolean {
+    const near = this.#nearOf(definition)
+    if (near === undefined) return false
+    for (const key of encodedKeys) near.drop(key)
+    return from !== 'primary' && near.wantsNext()
   }
 
-  #setDefinition(definition: CacheDefinition): void {
-    this.#definition = definition
-    this.#near = definition.near === undefined ? undefined : this.#nearCaches.of(definition.namespace)
+  #nearOf(definition: CacheDefinition): NearCache | undefined {
+    if (definition !== this.#definition) {
+      this.#definition = definition
+      this.#near = definition.near ? this.#nearCaches.of(definition.namespace) : undefined
+    }
+    return this.#near
   }
 }
 
@@ -250,11 +247,23 @@ export class CacheReads {
  */
 export function decodeAnswer(definition: CacheDefinition, key: Key, answer: Stored | NearEntry | undefined): unknown {
   if (answer === undefined) return undefined
-  if ('isShared' in answer && answer.isShared) return answer.value
-  const value = definition.codec.decode(answer.bytes, { cache: definition.name, key: String(key) })
+  if ('isShared' in answer) return decodeEntry(definition, key, answer)
+  const value = decode(definition, key, answer)
   if (isRetained(answer)) release(answer.bytes)
-  if (!definition.isFrozen) return value
-  const isFullyFrozen = freeze(value)
-  if ('isShared' in answer && isFullyFrozen) answer.owner.share(answer, value)
+  if (definition.isFrozen) freeze(value)
   return value
+}
+
+/** The first read of an entry prepares it for the next ones. */
+function decodeEntry(definition: CacheDefinition, key: Key, entry: NearEntry): unknown {
+  if (entry.isShared) return entry.value
+  const { bytes, repackedLength } = entry
+  const value = repackedLength ? decodeRepacked(bytes, repackedLength) : decode(definition, key, entry)
+  if (!definition.isFrozen) entry.repackedLength ??= repack(bytes, value)
+  else if (freeze(value)) entry.owner.share(entry, value)
+  return value
+}
+
+function decode({ codec, name }: CacheDefinition, key: Key, { bytes }: Stored): unknown {
+  return codec.decode(bytes, { cache: name, key: String(key) })
 }

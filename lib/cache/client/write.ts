@@ -50,7 +50,7 @@ import type { NearCaches } from '../near-cache/near-caches.ts'
 import { isDeleteInEffect } from '../primary/changes.ts'
 import type { WriteHandler } from '../primary/write-handler.ts'
 import { afterRefusal } from './ask-member.ts'
-import { noPrimary, notMade, outcomeUnknown, overloaded, tooFewBackups, unexpected } from './call-errors.ts'
+import { holderLate, noPrimary, notMade, outcomeUnknown, overloaded, tooFewBackups, unexpected } from './call-errors.ts'
 import { type ChangeEnd, ChangeRequests, type SendTerms } from './change-requests.ts'
 import type { LongCalls } from './long-calls.ts'
 import type { SessionVersions } from './read-request.ts'
@@ -300,7 +300,8 @@ class WriteRequest {
     if (change.type === 'issueToken' && !change.exclusive) return
     const isAnswered = result !== undefined && !(result instanceof CallFailed) && result.type !== 'internalError'
     const isDelete = change.type === 'remove' ? !change.soft : isAnswered && isDeleteInEffect(change, result)
-    this.#deps.near.written(change.namespace, change.key, isDelete, this.#terms.partition)
+    const stamp = result?.type === 'written' ? result.stamp : undefined
+    this.#deps.near.written(change, this.#terms.partition, isDelete, stamp)
   }
 
   #ask(peer: PeerId, onEnd: (result: ChangeEnd) => void): void {
@@ -311,7 +312,7 @@ class WriteRequest {
 
   /** The reply comes when enough backups have the write, or at its deadline. */
   #writeHere(onEnd: (reply: ChangeAnswer) => void): void {
-    this.#deps.writeHandler.handle(this.#changeWithId(), reply => {
+    this.#deps.writeHandler.handle(this.#deps.topology.self, this.#changeWithId(), reply => {
       if (reply.type !== 'waiting') onEnd(reply)
     })
   }
@@ -378,6 +379,7 @@ class WriteRequest {
       if (isNotQueued) return reply
       throw notMade(cache, reply)
     }
+    if (type === 'holderLate') throw holderLate(this.#deps.topology, cache, reply.holder, REPEATABLE[change.type])
     if (reply.type !== 'underReplicated' && reply.type !== CHANGES[change.type]) throw unexpected(cache, reply)
     const answer = reply as ChangeReply | MessageOf<'underReplicated'>
     noteMade(this.#deps, change, this.#terms.partition, peer, answer)

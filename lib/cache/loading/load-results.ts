@@ -16,6 +16,7 @@ import { cutText } from '../../base/cut-text.ts'
 import type { CacheEventBus } from '../../base/observe/cache-events.ts'
 import type { KeyHistory } from '../../base/observe/key-history.ts'
 import type { MessageOf, Reply } from '../../cluster/rpc/messages.ts'
+import type { ReadLeaseGrant } from '../../cluster/rpc/near-messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import { expiryFrom, freshUntil } from '../../store/lifetime.ts'
 import type { StoredRecord } from '../../store/record.ts'
@@ -308,17 +309,17 @@ export function emitLoad(
     cacheEvents.tell('load', namespace, { key, ms: loadMs })
 }
 
-/** The reply for a stored value. With a lease, the reader loads a new one. */
+/** The reply for a stored value. With a `readLease`, the reader may keep it. With a `lease`, it loads a new one. */
 export function storedReply(
   record: StoredRecord,
   stale: boolean,
-  isHot = false,
+  readLease?: ReadLeaseGrant | undefined,
   lease?: MessageOf<'lease'> | undefined
 ): MessageOf<'hit'> {
   const { stamp, negative, bytes, lifetime } = record
   const tags = lifetime?.tags ?? NO_TAGS
-  const isPlain = !stale && !isHot && lease === undefined && tags.length === 0
-  const details = isPlain ? undefined : { stale, tags, isHot, lease }
+  const isPlain = !stale && readLease === undefined && lease === undefined && tags.length === 0
+  const details = isPlain ? undefined : { stale, tags, readLease, lease }
   return { type: 'hit', stamp, expiresAtMs: freshUntil(record), negative, bytes, details }
 }
 

@@ -21,6 +21,7 @@ import type { LoadReason, MessageOf } from '../../cluster/rpc/messages.ts'
 import type { Respond } from '../../cluster/rpc/server.ts'
 import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
+import type { Holders } from '../near-cache/holders.ts'
 import { LoadResults, type LoadResultsDeps, withoutValue } from './load-results.ts'
 import type { Origin } from './origin.ts'
 import { type Loader, refused } from './run-loader.ts'
@@ -29,7 +30,7 @@ import { doNothing, type PendingLoad, type Waiter } from './single-flight.ts'
 /** A holder that does not return its lease loses it this long after its load must be over. */
 const LATE_MS_MAX = 3_000
 
-export type LoadRequest = Omit<MessageOf<'read'>, 'nearReads' | 'needsBytes'>
+export type LoadRequest = Omit<MessageOf<'read'>, 'keepsCopy' | 'needsBytes'>
 /** The reason for a load, by the freshness that the read asks for. */
 const REASONS = { usual: 'miss', fresh: 'miss', refresh: 'stale', warm: 'warm' } as const
 
@@ -47,6 +48,7 @@ export interface LoadsDeps
   extends LoadResultsDeps,
     Pick<Context, 'self' | 'instanceId' | 'server' | 'links' | 'outbox' | 'catalog'> {
   readonly origin: Origin
+  readonly holders: Pick<Holders, 'unconfirmedOf' | 'afterConfirmed'>
 }
 
 export class Loads {
@@ -62,7 +64,13 @@ export class Loads {
     this.#results = new LoadResults(deps, (load, waiter) => this.#readAgain(load, waiter))
     this.#read = read
     // The result is accepted even if the key has moved, because callers may still wait here for it.
-    deps.server.answer('finishLoad', (peer, request) => this.leasedLoadDone(peer, request))
+    deps.server.handle('finishLoad', (peer, result, respond) => {
+      const isRefresh = this.#leasedBy(peer, result)?.reason === REASONS.refresh
+      const reply = this.leasedLoadDone(peer, result)
+      if (isRefresh) this.#afterHolders(result, () => respond(reply))
+      else respond(reply)
+      return undefined
+    })
     deps.links.listen(['releaseLease'], (peer, notice) => this.leaseReleased(peer, notice))
     deps.links.listen(['leaseAwaited'], (_, notice) => this.leaseAwaited.emit(notice))
   }
@@ -85,13 +93,25 @@ export class Loads {
       mode: mode === 'lease' ? 'lease' : 'load',
       freshness,
       sinceMs: meshClock.now(),
-      respond: freshness === 'warm' ? withoutValue(respond) : respond
+      respond: this.#respondTo(request, respond)
     })
     if (running === undefined) this.#findWorker(load)
     else if (freshness !== 'warm') load.setAwaited(true)
     if (load.waiters.has(waiter)) waiter.respond({ type: 'waiting' })
     // The waiter may have joined another load since, and then it has another `withdraw`.
     return () => waiter.withdraw()
+  }
+
+  #respondTo(request: LoadRequest, respond: Respond): Respond {
+    if (request.freshness === 'warm') return withoutValue(respond)
+    if (request.freshness !== 'refresh') return respond
+    return reply => (reply.type === 'loaded' ? this.#afterHolders(request, () => respond(reply)) : respond(reply))
+  }
+
+  /** `refresh` replaces a value, so it waits for the near copies like a write (PROTOCOL N3). */
+  #afterHolders({ namespace, key }: Pick<LoadRequest, 'namespace' | 'key'>, onEnd: () => void): void {
+    const { holders } = this.#deps
+    holders.afterConfirmed(holders.unconfirmedOf(namespace, key), onEnd)
   }
 
   /**

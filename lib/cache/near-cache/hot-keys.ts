@@ -11,8 +11,7 @@
  * A key becomes hot at `HOT_PER_SECOND` reads, if that is also `HOT_TIMES` the mean of all keys. It stays hot down to
  * half of that, so that it does not change all the time.
  *
- * A near entry tells its reads when it expires, up to 2 s late and all at once. So these reads are spread over the next
- * windows, and a key that has become hot stays so until the first of them have counted.
+ * Reads of near copies count too. Their holders report them once in each window (`read-reports.ts`).
  *
  * For the mean, the partitions that were read stand for the keys. In a large cache they are fewer, so fewer keys are
  * hot. The mean is taken of at least `KEYS_MIN` keys. Otherwise no key could be hot in a cache of three.
@@ -26,7 +25,7 @@ import type { Cancel, Clock } from '../../base/ports/runtime.ts'
 import { PARTITIONS } from '../../cluster/placement/hash.ts'
 import { cacheNameOf } from '../../cluster/topology/cache-definition.ts'
 import type { Topology } from '../../cluster/topology/topology.ts'
-import { LAG_MS_MAX } from './near-cache.ts'
+import type { StoredRecord } from '../../store/record.ts'
 
 /** The planned length of a window. `endWindow` gets the real one. */
 export const WINDOW_MS = 500
@@ -37,10 +36,6 @@ const KEYS_MIN = 128
 const HALF_LIFE_MS = 1_000
 /** After this share of a hot key's reads, the keys of a partition are counted one by one. */
 const COUNTED_SHARE = 1 / 4
-/** Each window counts this share of the late reads. */
-const LATE_SHARE = WINDOW_MS / LAG_MS_MAX
-/** A key that has become hot stays so for this time at least. */
-const HOT_MS_MIN = LAG_MS_MAX + 2 * WINDOW_MS
 
 /** A key with a counter. */
 class Counter {
@@ -50,13 +45,10 @@ class Counter {
   /** The key was read no more often than this. Time lowers it. */
   weight: number
   isHot = false
-  hotForMs = 0
   /** The size of the value that was read last. */
   bytes = 0
   /** Reads in this window. */
   reads = 0
-  /** Reads that near entries have answered, and that no window has counted yet. */
-  lateReads = 0
   /** The rate of the windows before. */
   perSecond = 0
 
@@ -94,23 +86,21 @@ export class HeavyHitters {
     return (this.#hotPerSecond * WINDOW_MS) / 1_000
   }
 
-  /** Counts reads of a key. All but one are late. `bytes` is 0 if it has no value now. Returns true if the key is hot. */
-  count(partition: number, namespace: string, key: string, bytes: number, reads: number): boolean {
+  /** Counts reads of a key. `bytes` is the size of its value. */
+  count(partition: number, namespace: string, key: string, bytes: number, reads: number): void {
     this.#reads += reads
     const before = this.#partitionReads[partition] as number
     if (before === 0) this.#partitionsRead++
     this.#partitionReads[partition] = before + reads
-    if (before + reads <= this.#hotReads * COUNTED_SHARE && this.#isCounted[partition] === 0) return false
+    if (before + reads <= this.#hotReads * COUNTED_SHARE && this.#isCounted[partition] === 0) return
     const known = this.#counterOf(partition, namespace, key)
-    // The late reads came before this one. A key that is kept near has no others to win a counter with.
+    // Reported reads came before this call. A key that is read from copies has no others to win a counter with.
     const counter = known ?? this.#begin(partition, namespace, key, before + reads - 1)
-    if (counter === undefined) return false
+    if (counter === undefined) return
     counter.weight += known === undefined ? 1 : reads
-    counter.reads++
-    if (bytes > 0) counter.bytes = bytes
-    counter.lateReads += reads - 1
+    counter.reads += reads
+    counter.bytes = bytes
     if (!counter.isHot && counter.reads >= this.#hotReads && this.#standsOut(counter)) this.#becomeHot(counter)
-    return counter.isHot
   }
 
   /** Compares the key with the mean of this window. The mean of earlier windows may come from a quiet hour. */
@@ -144,20 +134,16 @@ export class HeavyHitters {
 
   /** Returns false if the key was not read for long. */
   #turnCounter(counter: Counter, seconds: number, decay: number): boolean {
-    const reads = counter.reads + counter.lateReads * LATE_SHARE
-    counter.perSecond = decayed(counter.perSecond, reads / seconds, decay)
-    counter.lateReads *= 1 - LATE_SHARE
-    counter.hotForMs += seconds * 1_000
+    counter.perSecond = decayed(counter.perSecond, counter.reads / seconds, decay)
     counter.weight = Math.floor(counter.weight * decay)
     counter.reads = 0
-    if (counter.isHot) counter.isHot = counter.hotForMs < HOT_MS_MIN || counter.perSecond >= this.#hotPerSecond / 2
+    if (counter.isHot) counter.isHot = counter.perSecond >= this.#hotPerSecond / 2
     else if (counter.perSecond >= this.#hotPerSecond) this.#becomeHot(counter)
     return counter.weight > 0
   }
 
   #becomeHot(counter: Counter): void {
     counter.isHot = true
-    counter.hotForMs = 0
     const { namespace, key } = counter
     // The rate covers earlier windows only, and may still be 0.
     const perSecond = Math.max(counter.perSecond, (counter.reads * 1_000) / WINDOW_MS)
@@ -188,9 +174,6 @@ function decayed(before: number, now: number, decay: number): number {
   return before === 0 ? now : before * decay + now * (1 - decay)
 }
 
-/** A larger value would take too much memory in each reader. */
-const GRANT_BYTES_MAX = 256 * 1024
-
 /** A key that other members read often, as the application sees it. */
 export interface HotKey {
   readonly cache: string
@@ -206,11 +189,8 @@ export interface HotKeysDeps {
 }
 
 /**
- * The keys of this member that other members read most. A reply about a hot key lets its reader keep the value near for
- * a moment (PROTOCOL N4).
- *
- * Reads of other members count, also those that their near caches have answered. So a key stays hot although it is kept
- * near. Reads of this process do not count, because they need no other member.
+ * The keys of this member that other members read most, from here or from their near copies. Reads of this process do
+ * not count.
  *
  * A timer ends the windows. It runs only while keys are read, and a read does not look at the clock.
  */
@@ -231,13 +211,10 @@ export class HotKeys {
     this.#cancelTimer?.()
   }
 
-  /**
-   * Counts reads of another member, also those that its near cache has answered. Returns true if that member may keep the
-   * value near for a moment.
-   */
-  asked(partition: number, namespace: string, key: string, bytes: number, reads: number): boolean {
+  /** Counts reads of another member. */
+  count({ partition, namespace, key, bytes }: StoredRecord, reads: number): void {
     if (this.#cancelTimer === undefined) this.#startWindow()
-    return this.#heavyHitters.count(partition, namespace, key, bytes, reads) && bytes <= GRANT_BYTES_MAX
+    this.#heavyHitters.count(partition, namespace, key, bytes.length, reads)
   }
 
   get size(): number {

@@ -1,257 +1,253 @@
 /**
- * The near cache of one cache: values whose primary is another member, kept in this process. A read of them asks no
- * other member. The entries for this member's own keys only save the decoding (`entryFor`).
+ * The near copies of one cache: values whose primary is another member, kept in this process. A copy answers reads until
+ * its primary invalidates it, and only while the lease from that primary runs (PROTOCOL N2).
  *
- * An entry answers reads for 2 s after its own read began (PROTOCOL N2). So it is never further behind, even if all
- * gossip is lost. Then the next read asks the primary again, and renews it. Gossip of a change invalidates it at once.
+ * A range or tag tombstone is noticed by the next read of an entry, because a search for its entries would cost more.
  *
- * A range or tag tombstone is noticed only by the next read of an entry. To search for its entries would cost more than
- * the reads.
- *
- * Not promised: that two members see a change at the same moment. `from: 'primary'` reads past the near cache.
+ * Values of this member's own keys have entries too, but no lease. They only save time in decoding (`entryFor`).
  */
 
-import { LRUCache } from 'lru-cache'
-import type { Key } from '../../base/codec/keys.ts'
+import type { LRUCache } from 'lru-cache'
+import { recordName } from '../../base/bytes.ts'
+import { copyForRepack, mayRepack } from '../../base/codec/repack.ts'
 import { NO_TAGS } from '../../base/codec/tags.ts'
-import type { CacheCounters } from '../../base/observe/cache-counters.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
-import { interned } from '../../base/strings.ts'
-import type { Changed } from '../../cluster/rpc/gossip-messages.ts'
-import type { NearTerms } from '../../cluster/topology/cache-definition.ts'
+import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
+import type { Context } from '../../cluster/topology/context.ts'
 import type { StoredRecord } from '../../store/record.ts'
-import type { MeshClock } from '../../store/version.ts'
+import type { Store } from '../../store/store.ts'
+import type { Counted, ReadReports } from './read-reports.ts'
 
-/** A near entry may lag this far behind its primary. */
-export const LAG_MS_MAX = 2_000
-/** The memory of an entry besides its key, tags and value. */
-const OVERHEAD_BYTES = 200
-/** A decoded value may take so many times the bytes for which its entry counts. The entry keeps those bytes too. */
-const DECODED_FACTOR_MAX = 4
-/** One decoded value takes at most this share of the space. A few huge ones would push each other out with each read. */
-const DECODED_SHARE_MAX = 1 / 8
+/** The memory of an entry besides the characters of its key, its tags and its value. */
+const OVERHEAD_BYTES = 520
 /** About what V8 needs for a part of a value, without its characters and its own parts. */
 const HEAP_BYTES = { scalar: 8, text: 24, object: 56 } as const
-/** The `untilMs` of an entry that was dropped. */
-const DROPPED = Number.NEGATIVE_INFINITY
+/** A copy that was not read since so many changes is dropped instead of replaced. */
+const UNREAD_CHANGES_MAX = 2
+/** The balance of reads and changes counts no further in either direction, so it follows a new workload quickly. */
+const BALANCE_MAX = 256
+/** While copies do not pay, one in so many values is still kept. Their reads show when that has changed. */
+const PROBE_EVERY = 16
 
-/** The answer to a read, as far as a near entry needs it. */
+/** A read lease as its holder sees it. All copies from one primary share it, so they end together. */
+export interface HeldLease {
+  readonly id: number
+  /** By the monotonic clock. */
+  untilMs: number
+}
+
+/** The `untilMs` of a lease that is never renewed. */
+export const ENDED = Number.NEGATIVE_INFINITY
+const NO_LEASE: HeldLease = { id: 0, untilMs: ENDED }
+
+/** A stored value, as far as a near entry needs it. */
 export interface FetchedValue {
   readonly bytes: Uint8Array
   readonly negative: boolean
   readonly stamp: number
   readonly expiresAtMs: number
-  readonly stale: boolean
   readonly tags: Uint8Array
-  /** The primary that has answered; undefined if another member has. */
-  readonly primary: PeerId | undefined
 }
 
-export interface NearEntry extends FetchedValue {
-  /** The encoded key. */
-  readonly key: string
-  /** The key as the application writes it, if it is a string. */
-  readonly text: string | undefined
+export interface NearEntry extends FetchedValue, Counted {
   readonly from: 'near'
+  readonly stale: false
   readonly owner: Pick<NearCache, 'share'>
-  untilMs: number
+  /** An invalidated entry has `NO_LEASE`. It stays, because a large `Map` is slow if one key comes and goes. */
+  lease: HeldLease
+  /** By the mesh clock. */
+  readonly untilMs: number
   /** None of the first so many tombstones covers it. */
   tombstonesChecked: number
-  /** The value is decoded, and all callers share it. Otherwise each caller decodes its own. */
+  /** The changes of its key since a copy of it was last read. */
+  unreadChanges: number
+  /** The result of `repack`. Undefined until the value is first decoded. */
+  repackedLength: number | undefined
+  /** The value is decoded and frozen, and all callers share it. Otherwise each caller decodes its own. */
   isShared: boolean
   value: unknown
-  /** Reads that it has answered. The next request tells the primary. */
-  reads: number
 }
 
-export interface NearCacheDeps {
-  readonly meshClock: MeshClock
-  readonly counters: CacheCounters
-  readonly refreshesAhead: boolean
+export interface NearCacheDeps extends Pick<Context, 'clock' | 'meshClock' | 'topology' | 'tombstoneTtlMs'> {
+  /** The entries of all caches, by `recordName`. */
+  readonly entries: LRUCache<string, NearEntry>
+  readonly reports: Pick<ReadReports, 'count'>
+  readonly store: Pick<Store, 'tombstoneOver'>
   /** Counts the range and tag tombstones of this member. */
   readonly tombstones: { readonly added: number }
-  /** A range or tag tombstone covers this value. */
-  readonly isCovered: (key: string, value: FetchedValue) => boolean
 }
 
+export type NearDefinition = Pick<CacheDefinition, 'namespace' | 'counters' | 'refreshAhead' | 'isFrozen'>
+
 export class NearCache {
+  readonly #definition: NearDefinition
   readonly #deps: NearCacheDeps
-  readonly #meshClock: MeshClock
-  readonly #counts: CacheCounters['reads']
-  readonly #tombstones: NearCacheDeps['tombstones']
-  /** Only hot keys are kept. */
-  readonly isForHot: boolean
-  readonly #entries: LRUCache<string, NearEntry>
-  /** The option `max` of `LRUCache` is not used, because it allocates memory for all entries at once. */
-  readonly #entriesMax: number
-  /** Entries by their string key. To encode and hash a key takes longer than the rest of a near read. */
-  readonly #byText = new Map<string, NearEntry>()
-  /** Entries that are kept only for their count of reads. */
-  #dropped = 0
+  /** The reads that entries have served, less the changes that they have cost. */
+  #balance = BALANCE_MAX
+  #passedOver = 0
 
-  constructor(terms: NearTerms, deps: NearCacheDeps) {
+  constructor(definition: NearDefinition, deps: NearCacheDeps) {
+    this.#definition = definition
     this.#deps = deps
-    this.#meshClock = deps.meshClock
-    this.#counts = deps.counters.reads
-    this.#tombstones = deps.tombstones
-    this.isForHot = terms.isForHot
-    this.#entriesMax = terms.maxEntries
-    this.#entries = new LRUCache({
-      maxSize: terms.maxBytes,
-      dispose: entry => this.#removed(entry)
-    })
   }
 
-  get size(): number {
-    return this.#entries.size - this.#dropped
-  }
+  // ── reads ──
 
-  get bytes(): number {
-    return this.#entries.calculatedSize
-  }
-
-  /**
-   * The primary is asked now. So the entry goes, because it may be older than the answer. Returns the number of reads that
-   * the request reports: itself, and those that the entry has answered. 0 if the answer is kept only if the key is hot.
-   */
-  takeReads(key: string): number {
-    const entry = this.#peek(key)
-    if (entry === undefined) return this.isForHot ? 0 : 1
-    this.#entries.delete(key)
-    return 1 + entry.reads
-  }
-
-  /** An entry that may answer a read. */
+  /** An entry that may answer a read now. */
   entryOf(key: string): NearEntry | undefined {
-    const entry = this.#peek(key)
-    return entry === undefined ? undefined : this.#usable(entry)
-  }
-
-  /** The same for a string key that is not encoded yet. */
-  entryOfText(text: string): NearEntry | undefined {
-    const entry = this.#byText.size === 0 ? undefined : this.#byText.get(text)
-    return entry === undefined ? undefined : this.#usable(entry)
-  }
-
-  /** Most caches have no hot key. Even an empty map would hash each new string. */
-  #peek(key: string): NearEntry | undefined {
-    return this.#entries.size === 0 ? undefined : this.#entries.peek(key)
-  }
-
-  /** It is so short that V8 inlines it. Otherwise a near read takes half as long again. */
-  #usable(entry: NearEntry): NearEntry | undefined {
-    if (this.#meshClock.turnMs() >= entry.untilMs) return undefined
-    if (entry.tombstonesChecked !== this.#tombstones.added && this.#dropIfCovered(entry)) return undefined
-    entry.reads++
-    this.#counts.near++
+    const { entries, tombstones, reports } = this.#deps
+    const entry = entries.get(recordName(this.#definition.namespace, key))
+    if (entry === undefined || entry.lease === NO_LEASE || !this.#isCurrent(entry)) return undefined
+    if (entry.tombstonesChecked !== tombstones.added && this.#dropIfCovered(entry)) return undefined
+    reports.count(entry)
+    this.#definition.counters.reads.near++
+    this.#earn()
     return entry
   }
 
-  /** Keeps the answer to a read that began `ageMs` ago. */
-  keep(encodedKey: string, key: Key, fetched: FetchedValue, ageMs: number): void {
-    const { stamp, negative, expiresAtMs, primary } = fetched
-    if (this.#deps.isCovered(encodedKey, fetched) || (this.#peek(encodedKey)?.stamp ?? 0) > stamp) return
-    const nowMs = this.#meshClock.now()
-    // Only a read at the primary begins a refresh. So one must get there in the last part of the TTL, however short it is.
-    const endMs = this.#deps.refreshesAhead ? (nowMs + expiresAtMs) / 2 : expiresAtMs
-    const entry: NearEntry = {
-      // Each read uses the first fields, so they are next to each other in memory.
-      untilMs: Math.min(endMs, nowMs + LAG_MS_MAX - ageMs),
-      tombstonesChecked: this.#tombstones.added,
-      reads: 0,
-      isShared: false,
-      value: undefined,
-      // Copies, because the frame is freed or used again.
-      tags: fetched.tags.length === 0 ? NO_TAGS : new Uint8Array(fetched.tags),
-      bytes: new Uint8Array(fetched.bytes),
-      key: encodedKey,
-      // A key that was cut from a long string would keep all of that string.
-      text: typeof key === 'string' ? interned(key) : undefined,
-      negative,
-      stamp,
-      expiresAtMs,
-      stale: false,
-      primary,
-      from: 'near',
-      owner: this
-    }
-    this.#add(entry, bytesOf(entry))
-  }
-
-  #add(entry: NearEntry, size: number): void {
-    this.#entries.set(entry.key, entry, { size })
-    if (this.#entries.size > this.#entriesMax) this.#entries.pop()
-    if (entry.text !== undefined && this.#entries.has(entry.key)) this.#byText.set(entry.text, entry)
-  }
-
-  /** Later callers get this frozen value. Lists of small numbers take twenty times their bytes, so the entry may count for more. */
-  share(entry: NearEntry, value: unknown): void {
-    const size = Math.ceil(Math.min(heapBytesOf(value) / DECODED_FACTOR_MAX, this.#entries.maxSize * DECODED_SHARE_MAX))
-    if (size > bytesOf(entry)) {
-      if (entry.untilMs === DROPPED || this.#peek(entry.key) !== entry) return
-      this.#entries.delete(entry.key)
-      this.#add(entry, size)
-    }
-    entry.isShared = true
-    entry.value = value
-  }
-
-  /**
-   * An entry for a record of this member's store, so that callers share its decoded value. The entry is too old to answer
-   * a read by itself. So the store still decides each read.
-   */
-  entryFor(key: Key, record: StoredRecord): NearEntry | undefined {
-    const { key: encodedKey, bytes, negative, stamp, expiresAtMs } = record
-    const known = this.#peek(encodedKey)
-    if (known?.stamp === stamp) return known
-    const own = { bytes, negative, stamp, expiresAtMs, stale: false, tags: NO_TAGS, primary: undefined }
-    this.#entries.delete(encodedKey)
-    this.keep(encodedKey, key, own, Number.MAX_VALUE)
-    return this.#peek(encodedKey)
-  }
-
-  /**
-   * Invalidates an entry, and returns true if there was one. If it has answered reads, it stays like one whose time is
-   * over, until the next request tells them. Otherwise a key that is often written would seem to have few readers.
-   */
-  drop(key: string): boolean {
-    const entry = this.#peek(key)
-    if (entry === undefined || entry.untilMs === DROPPED) return false
-    if (entry.reads === 0) return this.#entries.delete(key)
-    entry.untilMs = DROPPED
-    this.#dropped++
-    return true
-  }
-
-  /** The primary has changed the key. An entry with the new version stays. Returns true if an older one was dropped. */
-  changed({ key, stamp, expiresAtMs }: Changed): boolean {
-    const entry = this.#peek(key)
-    const isOld =
-      entry !== undefined && (stamp > entry.stamp || (stamp === entry.stamp && expiresAtMs !== entry.expiresAtMs))
-    return isOld && this.drop(key)
-  }
-
-  /** Invalidates the entries whose key has another primary now. */
-  dropMoved(primaryOf: (key: string) => PeerId | undefined): void {
-    for (const [key, entry] of this.#entries.entries()) if (entry.primary !== primaryOf(key)) this.drop(key)
-  }
-
-  clear(): void {
-    this.#entries.clear()
+  /** The clock is read each time, because a write may have resolved while this turn was blocked. */
+  #isCurrent({ lease, untilMs }: NearEntry): boolean {
+    const { clock, meshClock, topology } = this.#deps
+    const nowMs = clock.monotonic()
+    // The monotonic clock does not show that the machine has slept, but `isCertain` does.
+    return nowMs < lease.untilMs && meshClock.at(nowMs) < untilMs && topology.isCertain()
   }
 
   #dropIfCovered(entry: NearEntry): boolean {
-    entry.tombstonesChecked = this.#tombstones.added
-    return this.#deps.isCovered(entry.key, entry) && this.drop(entry.key)
+    entry.tombstonesChecked = this.#deps.tombstones.added
+    if (this.#isCovered(entry.key, entry)) entry.lease = NO_LEASE
+    return entry.lease === NO_LEASE
   }
 
-  #removed(entry: NearEntry): void {
-    if (entry.untilMs === DROPPED) this.#dropped--
-    if (entry.text !== undefined && this.#byText.get(entry.text) === entry) this.#byText.delete(entry.text)
+  #isCovered(key: string, { tags, stamp }: FetchedValue): boolean {
+    const { namespace } = this.#definition
+    return this.#deps.store.tombstoneOver({ namespace, key, lifetime: { tags } }, stamp) !== undefined
+  }
+
+  /**
+   * An entry for a record of this member's store, if decoding it is faster. It answers no read by itself, so the store
+   * still decides each one.
+   */
+  entryFor(record: StoredRecord): NearEntry | undefined {
+    const { key, bytes, negative, stamp, expiresAtMs } = record
+    if (!this.#definition.isFrozen && !mayRepack(bytes)) return undefined
+    const known = this.#peek(key)
+    if (known?.stamp === stamp && known.primary === undefined) {
+      this.#earn()
+      return known
+    }
+    if (known !== undefined) this.#spend()
+    if (!this.wantsNext()) return undefined
+    return this.#add(key, { bytes, negative, stamp, expiresAtMs, tags: NO_TAGS }, undefined, NO_LEASE)
+  }
+
+  // ── new entries ──
+
+  /** Whether the next value that is fetched is worth keeping. It is not if copies change more often than they are read. */
+  wantsNext(): boolean {
+    return this.#balance > 0 || ++this.#passedOver % PROBE_EVERY === 0
+  }
+
+  #earn(): void {
+    if (this.#balance < BALANCE_MAX) this.#balance++
+  }
+
+  #spend(): void {
+    if (this.#balance > -BALANCE_MAX) this.#balance--
+  }
+
+  keep(key: string, value: FetchedValue, primary: PeerId, lease: HeldLease): NearEntry | undefined {
+    return this.#isCovered(key, value) ? undefined : this.#add(key, value, primary, lease)
+  }
+
+  #add(key: string, value: FetchedValue, primary: PeerId | undefined, lease: HeldLease): NearEntry | undefined {
+    const size = bytesOf(key, value)
+    if (size > this.#deps.entries.maxEntrySize) return undefined
+    const { stamp, negative, expiresAtMs, tags } = value
+    const entry: NearEntry = {
+      lease,
+      untilMs: this.#untilMs(expiresAtMs),
+      tombstonesChecked: this.#deps.tombstones.added,
+      report: 0,
+      reads: 0,
+      isShared: false,
+      value: undefined,
+      repackedLength: undefined,
+      // Copies, because the frame or the store uses this memory again.
+      bytes: copyForRepack(value.bytes),
+      tags: tags.length === 0 ? NO_TAGS : new Uint8Array(tags),
+      namespace: this.#definition.namespace,
+      key,
+      negative,
+      stamp,
+      expiresAtMs,
+      unreadChanges: 0,
+      primary,
+      stale: false,
+      from: 'near',
+      owner: this
+    }
+    this.#deps.entries.set(recordName(entry.namespace, key), entry, { size })
+    return entry
+  }
+
+  #untilMs(expiresAtMs: number): number {
+    const { meshClock, tombstoneTtlMs } = this.#deps
+    const nowMs = meshClock.now()
+    // Only a read at the primary begins a refresh. So one must get there in the last part of the TTL, however short it is.
+    const endMs = this.#definition.refreshAhead > 0 ? (nowMs + expiresAtMs) / 2 : expiresAtMs
+    // An entry that nobody reads must not outlive a tombstone that covers it.
+    return Math.min(endMs, nowMs + tombstoneTtlMs / 2)
+  }
+
+  /** Later callers get this frozen value. It takes several times the memory of its bytes, so the entry counts anew. */
+  share(entry: NearEntry, value: unknown): void {
+    const { entries } = this.#deps
+    const size = bytesOf(entry.key, entry) + heapBytesOf(value)
+    if (size > entries.maxEntrySize || this.#peek(entry.key) !== entry) return
+    const name = recordName(entry.namespace, entry.key)
+    entry.isShared = true
+    entry.value = value
+    entries.delete(name)
+    entries.set(name, entry, { size })
+  }
+
+  // ── changes ──
+
+  /** The primary has sent a new value. Returns whether this member has a copy of it now. */
+  replace(key: string, value: FetchedValue, primary: PeerId): boolean {
+    const old = this.#peek(key)
+    const lease = old?.lease ?? NO_LEASE
+    this.invalidate(key)
+    if (old?.primary !== primary || lease.untilMs === ENDED || old.stamp > value.stamp) return false
+    const unreadChanges = old.reads === 0 ? old.unreadChanges + 1 : 0
+    const entry = unreadChanges < UNREAD_CHANGES_MAX ? this.keep(key, value, primary, lease) : undefined
+    if (entry !== undefined) entry.unreadChanges = unreadChanges
+    return entry !== undefined
+  }
+
+  /** The primary has invalidated the key. Returns whether there was a copy. */
+  invalidate(key: string): boolean {
+    this.#spend()
+    return this.drop(key)
+  }
+
+  /** Ends the copy of a key, unless it has `keptStamp`. Returns whether it did. */
+  drop(key: string, keptStamp?: number): boolean {
+    const entry = this.#peek(key)
+    if (entry === undefined || entry.lease.untilMs === ENDED || entry.stamp === keptStamp) return false
+    entry.lease = NO_LEASE
+    return true
+  }
+
+  #peek(key: string): NearEntry | undefined {
+    const { entries } = this.#deps
+    return entries.size === 0 ? undefined : entries.peek(recordName(this.#definition.namespace, key))
   }
 }
 
-function bytesOf({ key, bytes, tags }: NearEntry): number {
+/** The key is kept twice: alone, and in the name of its entry. */
+function bytesOf(key: string, { bytes, tags }: FetchedValue): number {
   return bytes.length + tags.length + 2 * key.length + OVERHEAD_BYTES
 }
 

@@ -1,110 +1,92 @@
 /**
- * The near caches of this member. They keep values of other primaries, and drop those that have changed. In turn, this
- * member tells the others by gossip what has changed of its own keys.
+ * The holder's side of the near cache: the copies of all caches under one memory limit, the leases under which they may
+ * be read, and the invalidations that end them. The primary's side is `holders.ts`.
  *
- *   a read whose answer will be kept near ─▶ for 2 s this member tells all of its changes ─▶ silence
+ * Nothing is repaired. If this member may have missed an invalidation, it drops all copies from that primary.
  *
- * No near entry answers for longer than these 2 s. So nothing depends on gossip but speed, and a change that no member
- * needs to hear of costs nothing.
+ * An invalidation may overtake a value, because gossip and large values take other ways (PROTOCOL N4):
  *
- * A change may overtake a value that is on its way here (PROTOCOL N3):
- *
- *   a read of k leaves ─▶ the primary answers v1 ─▶ k changes to v2 ─▶ gossip of v2 arrives ─▶ v1 arrives
+ *   a read of k leaves ─▶ the primary answers v1 ─▶ k is deleted ─▶ the invalidation arrives ─▶ v1 arrives
  *
  * So this member remembers when a key of each partition last changed, and keeps no value whose read began before that.
  */
 
-import type { Key } from '../../base/codec/keys.ts'
+import { LRUCache } from 'lru-cache'
 import type { Cancel } from '../../base/ports/runtime.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
 import { PARTITIONS } from '../../cluster/placement/hash.ts'
-import { Gossip, type GossipDeps } from '../../cluster/rpc/gossip.ts'
-import { CHANGES_MAX, type Changed, type Changes, changesGossip, DELETED } from '../../cluster/rpc/gossip-messages.ts'
+import type { Invalidations, NearChange, ReadLeaseGrant } from '../../cluster/rpc/near-messages.ts'
 import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
-import { freshUntil } from '../../store/lifetime.ts'
 import type { RangeTombstone } from '../../store/range-tombstones.ts'
 import type { StoredRecord } from '../../store/record.ts'
+import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
-import { HotKeys } from './hot-keys.ts'
-import { type FetchedValue, LAG_MS_MAX, NearCache } from './near-cache.ts'
+import type { Broadcasts } from './broadcasts.ts'
+import {
+  ENDED,
+  type FetchedValue,
+  type HeldLease,
+  NearCache,
+  type NearDefinition,
+  type NearEntry
+} from './near-cache.ts'
+import { ReadReports } from './read-reports.ts'
 
-/** Changes within this time share a message. A small mesh carries only some hundreds of gossip messages a second. */
-const GATHER_MS = 3
-/** A message with this many characters takes no further change. Gossip would carry far more. */
-const MESSAGE_TEXT_MAX = 32 * 1024
+/** The share of a lease that its holder uses. A time service may let a clock run up to a tenth slower. */
+const LEASE_SHARE = 0.9
+/** One entry takes at most this share of the memory. A few huge ones would push out all others, and then each other. */
+const ENTRY_SHARE_MAX = 1 / 8
 
 export interface NearCachesDeps
-  extends GossipDeps,
-    Pick<Context, 'clock' | 'meshClock' | 'cacheEvents' | 'topology' | 'catalog'> {
-  readonly store: Store
+  extends Pick<
+    Context,
+    'clock' | 'meshClock' | 'cacheEvents' | 'topology' | 'catalog' | 'links' | 'outbox' | 'tombstoneTtlMs'
+  > {
+  readonly store: Pick<Store, 'tombstoneOver' | 'tombstoneAdded' | 'addRangeTombstone'>
+  readonly broadcasts: Pick<Broadcasts, 'listen'>
+  readonly bytesMax: number
 }
+
+/** A read that a primary has answered with a lease. */
+export interface GrantedRead {
+  readonly primary: PeerId
+  readonly readLease: ReadLeaseGrant
+  /** The monotonic time before the request left. */
+  readonly beganMs: number
+}
+
+type PlacedKey = RecordKey & { readonly partition: number }
 
 export class NearCaches {
   readonly #deps: NearCachesDeps
   readonly #caches = new Map<string, NearCache>()
-  readonly #gossip: Gossip<Changes>
-  readonly hotKeys: HotKeys
+  readonly #entries: LRUCache<string, NearEntry>
+  readonly #leases = new Map<PeerId, HeldLease>()
+  readonly #reports: ReadReports
   readonly #tombstones = { added: 0 }
-  #unsubscribe: Cancel | undefined
   /** When this member last made or heard of a change in each partition. */
   readonly #changedAtMs = new Float64Array(PARTITIONS)
-  /** Until then, other members may have near entries of this member's keys, by partition. */
-  readonly #readersUntilMs = new Float64Array(PARTITIONS).fill(Number.NEGATIVE_INFINITY)
-  /** The latest of these times. */
-  #lastReaderUntilMs = Number.NEGATIVE_INFINITY
-  /** Changes for the next message, and the characters of their caches and keys. */
-  #unsent: { keys: Changed[]; tombstones: RangeTombstone[] } = { keys: [], tombstones: [] }
-  #text = 0
-  #cancelTimer: Cancel | undefined
+  #unsubscribe: Cancel | undefined
+  #isStopped = false
 
   constructor(deps: NearCachesDeps) {
     this.#deps = deps
-    this.#gossip = new Gossip('changes', changesGossip, deps)
-    this.hotKeys = new HotKeys(deps)
-    deps.catalog.declared.on(definition => this.declare(definition))
-    deps.store.tombstoneAdded.on(tombstone => this.cleared(tombstone))
-    deps.meshClock.wentBack.on(() => this.dropAll())
+    const maxSize = Math.max(1, Math.floor(deps.bytesMax))
+    this.#entries = new LRUCache({ maxSize, maxEntrySize: Math.ceil(maxSize * ENTRY_SHARE_MAX) })
+    this.#reports = new ReadReports(deps)
+    deps.catalog.declared.on(definition => this.#declare(definition))
+    deps.store.tombstoneAdded.on(tombstone => this.#cleared(tombstone))
+    deps.links.listen(['invalidate'], (primary, { number, change }) =>
+      this.#confirm(primary, number, this.#apply(primary, change))
+    )
+    deps.links.down.on(primary => this.#dropAllFrom(primary))
   }
 
-  /** Creates the near cache of a declared cache. One for hot keys stays empty until a key is hot. */
-  declare(definition: Pick<CacheDefinition, 'namespace' | 'near' | 'counters' | 'refreshAhead'>): void {
-    const { namespace, near, counters, refreshAhead } = definition
-    if (near === undefined || this.#caches.has(namespace)) return
-    const { store } = this.#deps
-    const cache = new NearCache(near, {
-      ...{ ...this.#deps, counters, refreshesAhead: refreshAhead > 0, tombstones: this.#tombstones },
-      isCovered: (key, { tags, stamp }) =>
-        store.tombstoneOver({ namespace, key, lifetime: { tags } }, stamp) !== undefined
-    })
-    if (!near.isForHot) this.#listen()
-    this.#caches.set(namespace, cache)
-  }
-
-  /** A primary has answered a read that began at `beganMs`. */
-  answered(
-    { namespace, encodedKey, key }: { namespace: string; encodedKey: string; key: Key },
-    answer: FetchedValue,
-    beganMs: number,
-    isHot: boolean
-  ): void {
-    const near = this.#caches.get(namespace)
-    if (near === undefined || (near.isForHot && !isHot)) return
-    const { topology, clock } = this.#deps
-    const partition = topology.partitionOf(namespace, encodedKey)
-    const primary = topology.primaryOf(partition)
-    // Values of this member's own keys are in its store already.
-    if (answer.stale || answer.primary !== primary || primary === topology.self) return
-    if (beganMs <= (this.#changedAtMs[partition] as number)) return
-    this.#listen()
-    near.keep(encodedKey, key, answer, clock.monotonic() - beganMs)
-  }
-
-  #listen(): void {
-    this.#unsubscribe ??= this.#gossip.listen(({ keys, tombstones }) => {
-      for (const change of keys) this.#apply(change)
-      // If a tombstone is new to the store, `cleared` runs.
-      for (const tombstone of tombstones) this.#deps.store.addRangeTombstone(tombstone)
-    })
+  #declare(definition: NearDefinition & Pick<CacheDefinition, 'near'>): void {
+    if (!definition.near || this.#caches.has(definition.namespace)) return
+    const shared = { entries: this.#entries, reports: this.#reports, tombstones: this.#tombstones }
+    this.#caches.set(definition.namespace, new NearCache(definition, { ...this.#deps, ...shared }))
   }
 
   of(namespace: string): NearCache | undefined {
@@ -112,108 +94,138 @@ export class NearCaches {
   }
 
   get size(): number {
-    return [...this.#caches.values()].reduce((sum, cache) => sum + cache.size, 0)
+    return this.#entries.size
   }
 
   get bytes(): number {
-    return [...this.#caches.values()].reduce((sum, cache) => sum + cache.bytes, 0)
+    return this.#entries.calculatedSize
   }
 
+  /** This member uses no copies from now on. So no write has to wait for it once it has said goodbye. */
   stop(): void {
+    this.#isStopped = true
     this.#unsubscribe?.()
-    this.hotKeys.stop()
-    this.#cancelTimer?.()
+    this.#unsubscribe = undefined
+    this.#reports.stop()
+    this.dropAll()
   }
 
-  /** Another member will keep the answer to its read. So it must hear of changes in this partition, and of no others. */
-  readByOther(partition: number): void {
-    this.#lastReaderUntilMs = this.#deps.clock.monotonic() + LAG_MS_MAX
-    this.#readersUntilMs[partition] = this.#lastReaderUntilMs
+  // ── leases ──
+
+  /** A primary has answered a read, and lets this member keep the value. That renews all copies from there. */
+  granted({ primary, readLease, beganMs }: GrantedRead, key: PlacedKey, value: FetchedValue): void {
+    if (this.#isStopped) return
+    this.#unsubscribe ??= this.#deps.broadcasts.listen(invalidations => this.#heard(invalidations))
+    const lease = this.#leaseOf(primary, readLease.id)
+    lease.untilMs = Math.max(lease.untilMs, beganMs + readLease.ms * LEASE_SHARE)
+    if (!this.isOvertaken(key.partition, beganMs)) this.#caches.get(key.namespace)?.keep(key.key, value, primary, lease)
   }
 
-  /** A key of this member has another value or another expiry. */
+  /** A key of the partition has changed since a read began, so the answer may be outdated. */
+  isOvertaken(partition: number, beganMs: number): boolean {
+    return beganMs <= (this.#changedAtMs[partition] as number)
+  }
+
+  #leaseOf(primary: PeerId, id: number): HeldLease {
+    const known = this.#leases.get(primary)
+    if (known?.id === id) return known
+    if (known !== undefined) known.untilMs = ENDED
+    const lease = { id, untilMs: 0 }
+    this.#leases.set(primary, lease)
+    return lease
+  }
+
+  /** This member was paused, or its clock has gone back. */
+  dropAll(): void {
+    for (const primary of this.#leases.keys()) this.#endLease(primary)
+    this.#changedAtMs.fill(this.#deps.clock.monotonic())
+    this.#entries.clear()
+  }
+
+  /** The entries stay until they are replaced or pushed out. To search for them would block the process. */
+  #dropAllFrom(primary: PeerId): void {
+    this.#endLease(primary)
+    this.#changedAtMs.fill(this.#deps.clock.monotonic())
+  }
+
+  #endLease(primary: PeerId): void {
+    const lease = this.#leases.get(primary)
+    if (lease !== undefined) lease.untilMs = ENDED
+    this.#leases.delete(primary)
+  }
+
+  // ── invalidations of other members ──
+
+  /** Returns whether this member has taken a new value. */
+  #apply(primary: PeerId, change: NearChange): boolean {
+    switch (change.type) {
+      case 'replace':
+        return this.#changing(change)?.replace(change.key, change, primary) === true
+      case 'drop':
+        this.#invalidate(change)
+        return false
+      case 'clear':
+        this.#deps.store.addRangeTombstone(change.tombstone)
+        return false
+      case 'dropAll':
+        this.#dropAllFrom(primary)
+        return false
+    }
+  }
+
+  /** A delete that names no lease of this member is not meant for it, or has overtaken the lease and will be repeated. */
+  #heard({ sender, keys, tombstones }: Invalidations): void {
+    for (const tombstone of tombstones) this.#deps.store.addRangeTombstone(tombstone)
+    const lease = this.#leases.get(sender)
+    for (const dropped of keys) {
+      if (lease === undefined || !dropped.leases.includes(lease.id)) continue
+      this.#invalidate(dropped)
+      this.#confirm(sender, dropped.number, false)
+    }
+  }
+
+  #invalidate(dropped: RecordKey & { readonly isDelete: boolean }): void {
+    if (this.#changing(dropped)?.invalidate(dropped.key) === true && dropped.isDelete) this.#tellDeleted(dropped)
+  }
+
+  #confirm(primary: PeerId, number: number, isKept: boolean): void {
+    this.#deps.outbox.post(primary, 0, { type: 'invalidated', number, isKept })
+  }
+
+  /** Notes that a key changes now, and returns its cache. A caller that knows the partition saves a hash. */
+  #changing({ namespace, key }: RecordKey, partition?: number): NearCache | undefined {
+    const { clock, topology } = this.#deps
+    const near = this.#caches.get(namespace)
+    if (near !== undefined) this.#changedAtMs[partition ?? topology.partitionOf(namespace, key)] = clock.monotonic()
+    return near
+  }
+
+  // ── changes in this member ──
+
+  /** A key of this member has changed. It may have become primary a moment ago, and still have a copy of it. */
   changed(record: StoredRecord): void {
-    const { namespace, key, stamp, partition } = record
-    // This member may have become primary of the key a moment ago, and still have a near entry of it.
-    this.#caches.get(namespace)?.drop(key)
-    const nowMs = this.#deps.clock.monotonic()
-    this.#changedAtMs[partition] = nowMs
-    if (nowMs >= (this.#readersUntilMs[partition] as number)) return
-    const expiresAtMs = record.kind === 'tombstone' ? DELETED : freshUntil(record)
-    this.#tell(this.#unsent.keys, { namespace, key, stamp, expiresAtMs }, key)
+    this.#changing(record, record.partition)?.drop(record.key)
   }
 
-  /** The store has a new range or tag tombstone. It covers near entries too, and readers must hear of it. */
-  cleared(tombstone: RangeTombstone): void {
-    const { kind, namespace, text } = tombstone
-    const hasReaders = this.#deps.clock.monotonic() < this.#lastReaderUntilMs
-    if (hasReaders) this.#tell(this.#unsent.tombstones, tombstone, text)
+  /**
+   * A write of this process has ended. The primary does not wait for the writer's own copy, and even a failed write may
+   * have changed the key. So the copy goes, unless it has the `stamp` that was written.
+   */
+  written(key: RecordKey, partition: number, isDelete: boolean, stamp: number | undefined): void {
+    if (this.#changing(key, partition)?.drop(key.key, stamp) === true && isDelete) this.#tellDeleted(key)
+  }
+
+  /** The store has a new range or tag tombstone, which covers near entries too. */
+  #cleared({ kind, namespace, text }: RangeTombstone): void {
     this.#tombstones.added++
-    this.#noteChange(namespace)
     const { cacheEvents } = this.#deps
     if (cacheEvents.isHeard.invalidate)
       cacheEvents.tell('invalidate', namespace, kind === 'tag' ? { tag: text } : { clear: true })
   }
 
-  #tell<Change extends Changed | RangeTombstone>(list: Change[], change: Change, text: string): void {
-    list.push(change)
-    this.#text += change.namespace.length + text.length
-    if (this.#text >= MESSAGE_TEXT_MAX || list.length === CHANGES_MAX) this.#publish()
-    else this.#cancelTimer ??= this.#deps.clock.after(GATHER_MS, () => this.#publish())
-  }
-
-  #publish(): void {
-    this.#cancelTimer?.()
-    this.#cancelTimer = undefined
-    this.#gossip.tell(this.#unsent)
-    this.#deps.stats.invalidationsSentTotal += this.#unsent.keys.length + this.#unsent.tombstones.length
-    this.#unsent = { keys: [], tombstones: [] }
-    this.#text = 0
-  }
-
-  /**
-   * A write or a refresh of this process has completed. Even a failed one may have changed the key, so the near entry
-   * goes in any case. Without a key, all near entries of the cache go. A caller that knows the `partition` saves a
-   * hash.
-   */
-  written(namespace: string, encodedKey?: string, isRemoval = false, partition?: number): void {
-    const near = this.#caches.get(namespace)
-    if (near === undefined) return
-    this.#noteChange(namespace, encodedKey, partition)
-    if (encodedKey === undefined) near.clear()
-    else if (near.drop(encodedKey) && isRemoval) this.#tellRemoved(namespace, encodedKey)
-  }
-
-  /** A new primary does not know who has near entries of its keys, so it would not tell of their changes. */
-  tableChanged(): void {
-    const { topology } = this.#deps
-    for (const [namespace, near] of this.#caches) near.dropMoved(key => topology.primaryOfKey(namespace, key))
-  }
-
-  /** Values of all caches may have changed. */
-  dropAll(): void {
-    this.#changedAtMs.fill(this.#deps.clock.monotonic())
-    for (const near of this.#caches.values()) near.clear()
-  }
-
-  /** Without a key, all keys may have changed. */
-  #noteChange(namespace: string, key?: string, partition?: number): void {
-    const { clock, topology } = this.#deps
-    const nowMs = clock.monotonic()
-    if (key === undefined) this.#changedAtMs.fill(nowMs)
-    else this.#changedAtMs[partition ?? topology.partitionOf(namespace, key)] = nowMs
-  }
-
-  /** Tells listeners that the near entry of a deleted key was dropped. A primary in this process tells them itself. */
-  #tellRemoved(namespace: string, key: string): void {
+  /** Tells listeners that the copy of a deleted key was dropped. A primary in this process tells them itself. */
+  #tellDeleted({ namespace, key }: RecordKey): void {
     const { topology, cacheEvents } = this.#deps
     if (topology.primaryOfKey(namespace, key) !== topology.self) cacheEvents.tell('invalidate', namespace, { key })
-  }
-
-  #apply(change: Changed): void {
-    const { namespace, key, expiresAtMs } = change
-    this.#noteChange(namespace, key)
-    const wasHere = this.#caches.get(namespace)?.changed(change) === true
-    if (wasHere && expiresAtMs === DELETED) this.#tellRemoved(namespace, key)
   }
 }

@@ -4,6 +4,8 @@
  *   clear      ─▶ a range tombstone: older records are dead, and a running load finds it when it completes (PROTOCOL F3)
  *   soft clear ─▶ tell running loads ─▶ a soft delete for each key (`soft-clears.ts`) ─▶ reply after the last one
  *
+ * The reply waits for the holders of near copies that this member has told of the clear (PROTOCOL N3).
+ *
  * A clear also deletes the old values that have got a version above its tombstone meanwhile (`derived-values.ts`).
  *
  * A soft clear waits for partitions that are syncing. Its reply names the view in which it has reached all own partitions.
@@ -25,6 +27,7 @@ import { sendsValues } from '../../store/region-mode.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import type { LoadBackoffs } from '../loading/back-off.ts'
+import type { Holders } from '../near-cache/holders.ts'
 import { SYNCING_MS_MAX } from './key-pages.ts'
 import type { Primary } from './primary.ts'
 import { SoftClears } from './soft-clears.ts'
@@ -32,6 +35,7 @@ import { SoftClears } from './soft-clears.ts'
 export interface ClearsDeps extends Pick<Context, 'clock' | 'meshClock' | 'server' | 'stats' | 'topology'> {
   readonly primary: Pick<Primary, 'removeInVersion' | 'loads' | 'derived'>
   readonly partitions: Pick<Partitions, 'isSyncing' | 'whenReady' | 'confirm'>
+  readonly holders: Pick<Holders, 'unconfirmedIn' | 'afterConfirmed'>
   readonly loadBackoffs: Pick<LoadBackoffs, 'cleared'>
   readonly store: Pick<Store, 'addRangeTombstone' | 'namesIn' | 'countOf' | 'record' | 'lastPosition'>
 }
@@ -56,10 +60,18 @@ export class Clears {
     this.#softClears = new SoftClears({ ...deps, soften: record => this.#remove(record, true) })
     deps.server.handle('clear', (_, clear, respond) => {
       if (clear.stamp === 0) this.#firstRound(clear, respond)
-      else if (clear.soft) this.#soften(clear, respond)
-      else this.#clear(clear, respond)
+      else if (clear.soft) this.#soften(clear, this.#afterHolders(clear, respond))
+      else this.#clear(clear, this.#afterHolders(clear, respond))
       return undefined
     })
+  }
+
+  #afterHolders({ namespace }: Clear, respond: Respond): Respond {
+    const { holders } = this.#deps
+    return reply => {
+      if (reply.type === 'cleared') holders.afterConfirmed(holders.unconfirmedIn(namespace), () => respond(reply))
+      else respond(reply)
+    }
   }
 
   /** The caller only asks for the clock of this member, which comes with the reply. */

@@ -22,6 +22,7 @@ import type { StoredRecord } from '../../store/record.ts'
 import type { Store } from '../../store/store.ts'
 import { isGoodEnough, storedReply } from '../loading/load-results.ts'
 import { type LoadRequest, Loads, type LoadsDeps } from '../loading/loads.ts'
+import type { Holders } from '../near-cache/holders.ts'
 import type { NearCaches } from '../near-cache/near-caches.ts'
 import { type ChangeRules, Changes, type Mark, OWN_CHANGE } from './changes.ts'
 import { DerivedValues } from './derived-values.ts'
@@ -42,6 +43,7 @@ export interface PrimaryDeps extends Omit<LoadsDeps, 'keep'>, Pick<Context, 'tom
     'changed' | 'whenReady' | 'isSyncing' | 'awaitsOnlyCutOff' | 'isCaughtUp' | 'mayBeOld'
   >
   readonly near: Pick<NearCaches, 'changed'>
+  readonly holders: Holders
 }
 
 export class Primary {
@@ -68,6 +70,7 @@ export class Primary {
 
   #announce(record: StoredRecord): void {
     this.#deps.near.changed(record)
+    this.#deps.holders.changed(record)
     this.#deps.partitions.changed(record)
   }
 
@@ -210,7 +213,7 @@ export class Primary {
     const lease = mayRefresh ? this.loads.inBackground(peer, request, isStale ? 'stale' : 'early') : undefined
     // `warm` needs the value only to give it to its loader.
     const needsBytes = request.freshness !== 'warm' || lease !== undefined
-    return storedReply(needsBytes ? found : { ...found, bytes: NO_BYTES }, isStale, false, lease)
+    return storedReply(needsBytes ? found : { ...found, bytes: NO_BYTES }, isStale, undefined, lease)
   }
 
   /** Makes a change in one turn, and tells others of it. `others`: the versions of the cache that it may reach too. */

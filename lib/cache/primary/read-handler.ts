@@ -1,6 +1,8 @@
 /**
  * Answers reads of other members. A member that is not the primary of the key only says so. The caller then makes both
  * views equal and asks again.
+ *
+ * A reader that wants to keep a near copy gets a read lease with the value (PROTOCOL N1).
  */
 import { NO_BYTES } from '../../base/bytes.ts'
 import { NO_TAGS } from '../../base/codec/tags.ts'
@@ -9,12 +11,15 @@ import type { Cancel } from '../../base/ports/runtime.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
 import { FOUND_KEY_BYTES } from '../../cluster/rpc/frame.ts'
 import type { MessageOf } from '../../cluster/rpc/messages.ts'
+import type { ReadLeaseGrant } from '../../cluster/rpc/near-messages.ts'
 import type { Respond } from '../../cluster/rpc/server.ts'
 import type { Context } from '../../cluster/topology/context.ts'
+import type { Partitions } from '../../replication/partitions.ts'
 import { freshUntil } from '../../store/lifetime.ts'
 import type { StoredRecord } from '../../store/record.ts'
 import { storedReply } from '../loading/load-results.ts'
-import type { NearCaches } from '../near-cache/near-caches.ts'
+import type { Holders } from '../near-cache/holders.ts'
+import type { HotKeys } from '../near-cache/hot-keys.ts'
 import type { Primary } from './primary.ts'
 
 type Found = MessageOf<'found'>
@@ -25,10 +30,11 @@ const PART_BYTES_MAX = 52 * 1024
 /** After so many parts, the reader must ask for the other keys again. Otherwise they would fill the lane of all small replies. */
 const PARTS_MAX = 32
 
-export interface ReadHandlerDeps extends Pick<Context, 'server' | 'stats' | 'topology'> {
+export interface ReadHandlerDeps extends Pick<Context, 'server' | 'links' | 'stats' | 'topology'> {
   readonly primary: Primary
-  /** Counts the reads of each key, and says which keys are hot. */
-  readonly near: Pick<NearCaches, 'readByOther'> & { readonly hotKeys: Pick<NearCaches['hotKeys'], 'asked'> }
+  readonly partitions: Pick<Partitions, 'isSyncing'>
+  readonly holders: Pick<Holders, 'grant' | 'used'>
+  readonly hotKeys: Pick<HotKeys, 'count'>
 }
 
 export class ReadHandler {
@@ -39,12 +45,13 @@ export class ReadHandler {
   constructor(deps: ReadHandlerDeps) {
     this.#deps = deps
     deps.server.handle('read', (peer, request, respond) => this.#read(peer, request, respond))
-    deps.server.handle('readMany', (_, request, respond) => this.#readMany(request, respond))
+    deps.server.handle('readMany', (peer, request, respond) => this.#readMany(peer, request, respond))
+    deps.links.listen(['nearReads'], (_, report) => this.#countNearReads(report))
   }
 
   #read(peer: PeerId, request: MessageOf<'read'>, respond: Respond): Cancel | undefined {
     const { primary, stats, topology } = this.#deps
-    const { namespace, key, freshness, nearReads } = request
+    const { namespace, key, freshness, needsBytes } = request
     const partition = topology.partitionOf(namespace, key)
     if (!topology.isPrimaryOf(partition)) {
       respond(notPrimary(stats))
@@ -52,14 +59,11 @@ export class ReadHandler {
     }
     const found = freshness === 'usual' || freshness === 'fresh' ? primary.plainValue(namespace, key) : undefined
     if (found === undefined) {
-      this.#countMiss(partition, namespace, key, nearReads)
-      if (request.needsBytes || nearReads > 0) return primary.read(peer, request, respond)
+      if (needsBytes) return primary.read(peer, request, respond)
       return primary.read(peer, request, reply => respond(reply.type === 'hit' ? withoutBytes(reply) : reply))
     }
-    const isHot = this.#countHit(found, nearReads)
-    // A near entry answers `get` too.
-    const needsBytes = request.needsBytes || isHot || nearReads > 0
-    respond(storedReply(needsBytes ? found : withoutBytes(found), false, isHot))
+    const { record, readLease } = this.#hit(peer, request, found)
+    respond(storedReply(record, false, readLease))
     return undefined
   }
 
@@ -67,12 +71,11 @@ export class ReadHandler {
    * Answers in parts, and each part fills a frame. One part travels while the next is made, and a large value never
    * waits behind many small ones.
    */
-  #readMany({ namespace, keys, nearReads, needsBytes }: MessageOf<'readMany'>, respond: Respond): undefined {
+  #readMany(peer: PeerId, request: MessageOf<'readMany'>, respond: Respond): undefined {
     let part = new FoundPart(this.#partMemory)
     let parts = 1
-    for (let index = 0; index < keys.length; index++) {
-      const reads = index < nearReads.length ? (nearReads[index] as number) : 0
-      const found = this.#valueOrState(namespace, keys[index] as string, reads, needsBytes)
+    for (const key of request.keys) {
+      const found = this.#valueOrState(peer, request, key)
       if (!part.hasCapacityFor(found)) {
         if (parts++ === PARTS_MAX) break
         respond(part.message(false))
@@ -84,43 +87,45 @@ export class ReadHandler {
     return undefined
   }
 
-  #valueOrState(namespace: string, key: string, nearReads: number, needsBytes: boolean): FoundValue | FoundState {
+  #valueOrState(peer: PeerId, request: MessageOf<'readMany'>, key: string): FoundValue | FoundState {
     const { primary, topology } = this.#deps
+    const { namespace, needsBytes } = request
     const record = primary.plainValue(namespace, key)
     const partition = record?.partition ?? topology.partitionOf(namespace, key)
     if (!topology.isPrimaryOf(partition)) return 'elsewhere'
     if (record === undefined || (needsBytes && !fitsPart(record))) {
-      this.#countMiss(partition, namespace, key, nearReads)
       if (record === undefined && primary.isAbsent(namespace, key)) return 'absent'
       const stored = record ?? primary.stored(namespace, key)
       return stored === undefined || fitsPart(stored) ? 'alone' : 'large'
     }
-    const isHot = this.#countHit(record, nearReads)
-    return { record: needsBytes ? record : withoutBytes(record), isNear: needsBytes && (isHot || nearReads > 0), isHot }
+    return this.#hit(peer, request, record)
   }
 
-  /** Returns whether the key is hot. */
-  #countHit({ partition, namespace, key, bytes }: StoredRecord, nearReads: number): boolean {
-    const { near, stats } = this.#deps
-    const isHot = near.hotKeys.asked(partition, namespace, key, bytes.length, nearReads || 1)
-    if (isHot) stats.hotKeyHintsTotal++
-    if (isHot || nearReads > 0) near.readByOther(partition)
-    return isHot
+  #hit(peer: PeerId, { needsBytes, keepsCopy }: MessageOf<'read' | 'readMany'>, record: StoredRecord): FoundValue {
+    const { hotKeys, holders, partitions } = this.#deps
+    hotKeys.count(record, 1)
+    if (!needsBytes) return { record: withoutBytes(record), readLease: undefined }
+    // While a partition is syncing, its log may be replaced by that of another member, and holders would not hear of it.
+    const mayKeep = keepsCopy && !partitions.isSyncing(record.partition)
+    return { record, readLease: mayKeep ? holders.grant(peer, record) : undefined }
   }
 
-  /** The reader gets no value now. It may get one later, and its near entry may have answered reads before. */
-  #countMiss(partition: number, namespace: string, key: string, nearReads: number): void {
-    const { near } = this.#deps
-    if (nearReads > 0) near.readByOther(partition)
-    if (nearReads > 1) near.hotKeys.asked(partition, namespace, key, 0, nearReads)
+  /** The lookup marks a value as used, so that it is not evicted while others read their copies of it. */
+  #countNearReads({ keys }: MessageOf<'nearReads'>): void {
+    const { primary, hotKeys, holders } = this.#deps
+    for (const { namespace, key, reads } of keys) {
+      const record = primary.plainValue(namespace, key)
+      if (record === undefined) continue
+      hotKeys.count(record, reads)
+      holders.used(record)
+    }
   }
 }
 
 interface FoundValue {
   readonly record: StoredRecord
-  /** The reader may keep it near. */
-  readonly isNear: boolean
-  readonly isHot: boolean
+  /** Undefined unless the reader may keep a near copy. */
+  readonly readLease: ReadLeaseGrant | undefined
 }
 
 /** One part of a reply to `readMany`. It copies values and tags, because the store may move them at its next call. */
@@ -144,10 +149,10 @@ class FoundPart {
   add(found: FoundValue | FoundState): void {
     this.#bytes += FOUND_KEY_BYTES + bytesOf(found)
     if (typeof found === 'string') return this.#endKey(found, 0)
-    const { record, isNear, isHot } = found
-    if (isNear) {
+    const { record, readLease } = found
+    if (readLease !== undefined) {
       const tags = tagsOf(record).length === 0 ? NO_TAGS : new Uint8Array(tagsOf(record))
-      this.#near.push({ place: this.#states.length, expiresAtMs: freshUntil(record), tags, isHot })
+      this.#near.push({ place: this.#states.length, expiresAtMs: freshUntil(record), tags, readLease })
     }
     this.#memory.set(record.bytes, this.#valueBytes)
     this.#valueBytes += record.bytes.length
@@ -176,7 +181,7 @@ class FoundPart {
 
 function bytesOf(found: FoundValue | FoundState): number {
   if (typeof found === 'string') return 0
-  return found.record.bytes.length + (found.isNear ? tagsOf(found.record).length : 0)
+  return found.record.bytes.length + (found.readLease === undefined ? 0 : tagsOf(found.record).length)
 }
 
 function fitsPart(record: StoredRecord): boolean {

@@ -8,7 +8,9 @@
  *   it needs the old value, which a feature still waits for ─▶ its refusal                │
  *   otherwise ─▶ made here, and logged with its reply ────────────────────────────────────┤
  *                                                                                         ▼
- *                                     reply ◀─ yes ─ do enough backups have it in time? ─ no ─▶ underReplicated
+ *                                         ┌─ yes ─ do enough backups have it in time? ─ no ─▶ underReplicated
+ *                                         ▼
+ *      reply ◀─ yes ─ have the holders of near copies confirmed it in time, or lost their leases? ─ no ─▶ holderLate
  *
  * Before all that, a feature may put the change of another member off until a later turn (PROTOCOL Q10).
  *
@@ -36,6 +38,8 @@ import { type DedupTable, hasChangedKey } from '../../replication/dedup-table.ts
 import type { Partitions } from '../../replication/partitions.ts'
 import type { Confirmed } from '../../replication/write-acks.ts'
 import type { Store } from '../../store/store.ts'
+import type { Holders } from '../near-cache/holders.ts'
+import type { Invalidation } from '../near-cache/read-lease.ts'
 import { type ChangeQueue, type ChangeRules, isDeleteInEffect, isEndedWrite } from './changes.ts'
 import type { Primary } from './primary.ts'
 import { notPrimary } from './read-handler.ts'
@@ -51,6 +55,7 @@ export interface WriteHandlerDeps
   extends Pick<Context, 'meshClock' | 'outbox' | 'server' | 'stats' | 'topology' | 'versions'> {
   readonly primary: Pick<Primary, 'perform' | 'changes'>
   readonly dedupTable: DedupTable
+  readonly holders: Pick<Holders, 'isFree' | 'unconfirmedOf' | 'afterConfirmed'>
   readonly store: Pick<Store, 'stampOf' | 'lastPosition'>
   readonly partitions: Pick<Partitions, 'isSyncing' | 'isCaughtUp' | 'whenReady' | 'confirm'>
   readonly changeRules: readonly ChangeRules[]
@@ -79,7 +84,7 @@ export class WriteHandler {
     changes.forEach((signed, place) => {
       const onAnswer: OnAnswer = reply => answers.add(place, reply)
       if (queue?.mustWait(peer, signed.change) === true) this.#putOff(queue, peer, signed, onAnswer, respond)
-      else this.handle(signed, onAnswer)
+      else this.handle(peer, signed, onAnswer)
     })
     answers.send()
   }
@@ -88,7 +93,7 @@ export class WriteHandler {
   #putOff(queue: ChangeQueue, peer: PeerId, signed: SignedChange, onAnswer: OnAnswer, endRequest: Respond): void {
     const isQueued = queue.add(peer, signed, () => {
       try {
-        if (!this.#withdrawn.has(signed)) this.handle(signed, onAnswer)
+        if (!this.#withdrawn.has(signed)) this.handle(peer, signed, onAnswer)
       } catch (error) {
         endRequest(this.#deps.server.failure(peer, 'change', error))
       }
@@ -101,15 +106,16 @@ export class WriteHandler {
    * it needs no id. Undefined if another member must be asked.
    */
   now(write: ChangeOf<'write'>): MessageOf<'written' | 'tooLarge'> | undefined {
-    const { primary, partitions, topology } = this.#deps
+    const { primary, partitions, topology, holders } = this.#deps
     const partition = topology.partitionOf(write.namespace, write.key)
     if (!topology.isPrimaryOf(partition) || !partitions.isCaughtUp(partition)) return undefined
     // After a stall, another member may be primary, and this one has not heard of it yet.
     const isAlone = write.backupAcks === 0 && !isEndedWrite(write) && topology.isCertain() && topology.hearsEnough()
-    return isAlone ? (primary.perform(write) as MessageOf<'written' | 'tooLarge'>) : undefined
+    if (!isAlone || !holders.isFree(write.namespace, write.key)) return undefined
+    return primary.perform(write) as MessageOf<'written' | 'tooLarge'>
   }
 
-  handle(signed: SignedChange, respond: OnAnswer): void {
+  handle(writer: PeerId, signed: SignedChange, respond: OnAnswer): void {
     const { dedupTable, meshClock, stats, primary, partitions, store, topology } = this.#deps
     const { id, change } = signed
     const { namespace, key } = change
@@ -118,17 +124,17 @@ export class WriteHandler {
     const known = dedupTable.replyTo(id, nowMs)
     if (known !== undefined) {
       if (known.type === 'writeExpired') return respond(known)
-      if (partitions.isSyncing(partition) && this.#waitForOthers(signed, partition, respond, 'moved')) return
+      if (partitions.isSyncing(partition) && this.#waitForOthers(writer, signed, partition, respond, 'moved')) return
       stats.writesDeduplicatedTotal++
       for (const rules of this.#deps.changeRules) {
         const refusal = rules.repeated?.(change, known)
         if (refusal !== undefined) return respond(refusal)
       }
-      return this.#answer(signed, partition, known, respond)
+      return this.#answer(writer, signed, partition, known, respond)
     }
     // On the smaller side of a split, this member may take itself for the primary (`minMembers`).
     if (!topology.isPrimaryOf(partition) || !topology.hearsEnough()) return respond(notPrimary(stats))
-    if (this.#waitForOthers(signed, partition, respond, 'notPrimary')) return
+    if (this.#waitForOthers(writer, signed, partition, respond, 'notPrimary')) return
     const needsValue = dependsOnTheValue(change) || this.#shortensUnknownValue(change, partition)
     const refusal = needsValue ? this.#refusalOf(change, partition) : undefined
     if (refusal !== undefined) return respond(refusal)
@@ -136,7 +142,7 @@ export class WriteHandler {
     const position = store.lastPosition(partition)
     if (!this.#mayRunAgain(change, reply))
       dedupTable.remember(id, reply, nowMs, { partition, namespace, key, position })
-    this.#answer(signed, partition, reply, respond)
+    this.#answer(writer, signed, partition, reply, respond)
   }
 
   #mayRunAgain(change: Change, reply: ChangeResult): boolean {
@@ -149,12 +155,18 @@ export class WriteHandler {
    * Other members may have a newer value, or have made this write. False if there is no need to wait for them. `refusal` is
    * the reply if that takes too long: `moved` if the write was made here before.
    */
-  #waitForOthers(signed: SignedChange, partition: number, respond: OnAnswer, refusal: 'notPrimary' | 'moved'): boolean {
+  #waitForOthers(
+    writer: PeerId,
+    signed: SignedChange,
+    partition: number,
+    respond: OnAnswer,
+    refusal: 'notPrimary' | 'moved'
+  ): boolean {
     const { partitions } = this.#deps
     const until = dependsOnTheValue(signed.change) || mayRenewTheValue(signed.change) ? 'complete' : 'caughtUp'
     if (until === 'complete' ? !partitions.isSyncing(partition) : partitions.isCaughtUp(partition)) return false
     const isWaiting = partitions.whenReady(partition, until, this.#leftMs(signed), isReady => {
-      if (isReady && !this.#withdrawn.has(signed)) this.handle(signed, respond)
+      if (isReady && !this.#withdrawn.has(signed)) this.handle(writer, signed, respond)
       else respond({ type: refusal })
     })
     respond({ type: isWaiting ? 'waiting' : refusal })
@@ -193,22 +205,24 @@ export class WriteHandler {
     return topology.losses.unknownMs({ partition, backups, stamp, lifeMs, isPersisted })
   }
 
-  /** Gives the reply when enough backups have the change. */
-  #answer(signed: SignedChange, partition: number, reply: ChangeResult, respond: OnAnswer): void {
+  /** Gives the reply when enough backups have the change, and no near copy has the old value. */
+  #answer(writer: PeerId, signed: SignedChange, partition: number, reply: ChangeResult, respond: OnAnswer): void {
     const { change } = signed
-    if (!('backupAcks' in change) || !hasChangedKey(reply)) return respond(reply)
+    const invalidations = this.#deps.holders.unconfirmedOf(change.namespace, change.key, writer)
+    const succeed = (): void => this.#afterHolders(invalidations, signed, reply, respond)
+    if (!('backupAcks' in change) || !hasChangedKey(reply)) return succeed()
     // A delete waits for all backups (PROTOCOL T1).
     const backupAcks = isDeleteInEffect(change, reply) ? ACKS_ALL : change.backupAcks
-    if (backupAcks === 0) return respond(reply)
+    if (backupAcks === 0) return succeed()
     const { partitions, store, outbox } = this.#deps
     outbox.heldAnswerBytes += answerBytes(reply)
     const onEnd = (confirmed: Confirmed): void => {
       const { end } = confirmed
       outbox.heldAnswerBytes -= answerBytes(reply)
-      if (end === 'overtaken' && dependsOnTheValue(change)) return this.handle(signed, respond)
+      if (end === 'overtaken' && dependsOnTheValue(change)) return this.handle(writer, signed, respond)
       if (end === 'moved') return respond({ type: 'moved' })
       // An overtaken write that needs no old value counts as made before the newer one, which has replaced it.
-      if (end !== 'failed') return respond(reply)
+      if (end !== 'failed') return succeed()
       const { acked, wanted, missing } = confirmed
       const stamp = 'stamp' in reply ? reply.stamp : 0
       respond({ type: 'underReplicated', stamp, acked, wanted, missing: missing.slice(0, MISSING_MAX) })
@@ -217,6 +231,15 @@ export class WriteHandler {
     const write = { namespace, key, backups, backupAcks, position: store.lastPosition(partition) }
     // The write is made, and the caller goes on waiting for backups.
     partitions.confirm(partition, write, this.#leftMs(signed), onEnd, () => respond({ type: 'waiting' }))
+  }
+
+  #afterHolders(awaited: readonly Invalidation[], signed: SignedChange, reply: ChangeResult, respond: OnAnswer): void {
+    if (awaited.length === 0) return respond(reply)
+    this.#deps.holders.afterConfirmed(awaited, () => respond(reply), {
+      timeoutMs: this.#leftMs(signed),
+      onTimeout: holder => respond({ type: 'holderLate', holder }),
+      onSlow: () => respond({ type: 'waiting' })
+    })
   }
 }
 

@@ -111,9 +111,9 @@ export class Protocol {
     return this.#memberTable.peerStates.get(peer)?.isLinked === true
   }
 
-  /** The process of the peer has certainly exited. Otherwise it may only be cut off. */
+  /** The peer has said goodbye, or its process has certainly exited. Otherwise it may only be cut off. */
   hasExited(peer: PeerId): boolean {
-    return this.#memberTable.peerStates.get(peer)?.hasExited === true
+    return this.view.get(peer)?.status === 'left' || this.#memberTable.peerStates.get(peer)?.hasExited === true
   }
 
   /** Listening members that accepted a frame of this one lately, and itself if it listens. In doubt, it hears nobody. */

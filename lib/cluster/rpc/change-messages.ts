@@ -118,6 +118,8 @@ export const CHANGE_REPLY_LAYOUTS = {
   originWrittenNoted: {},
   /** The write was made, and fewer backups have it than wanted (PROTOCOL P4). */
   underReplicated: { stamp: real, acked: count, wanted: count, missing: listOf(peerText, 16, 'missing') },
+  /** The write was made, and this member may still return its near copy of the old value (PROTOCOL N3). */
+  holderLate: { holder: peerText },
   /** The write was made here, and another member is primary now. Sent again, it is made there only if it was lost. */
   moved: {},
   notPrimary: {},

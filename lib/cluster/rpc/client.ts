@@ -385,8 +385,8 @@ export class OpenCall extends Wait {
 /**
  * Whether a peer answers, and how much time it gets for that.
  *
- * A peer is *silent* if it has answered nothing for 50 ms since a request that it answers at once. After a quarter of
- * that time it counts as *slow*, and a backup is asked too. An answer to any call or ping ends the silence. One timer
+ * A peer is *silent* if it has answered nothing for 100 ms since a request that it answers at once. After a quarter of
+ * that time it counts as *slow*. An answer to any call or ping ends the silence. One timer
  * for each peer checks this. A call or an answer only sets a number.
  *
  * An earlier answer may cross a request on its way, and then the peer falls silent. So the timer goes on while the latest request
@@ -405,7 +405,8 @@ export class OpenCall extends Wait {
 
 const SAMPLE_EVERY = 16
 
-const SILENCE_MS_MIN = 50
+/** A backup may lack the last writes, so a primary that is only busy must not count as silent (PROTOCOL Q2). */
+const SILENCE_MS_MIN = 100
 /** The limit after one stall, however long that was. Reads then wait for up to 300 ms. */
 const SILENCE_MS_AFTER_STALL = 150
 const SILENCE_MS_MAX = 800
@@ -415,8 +416,8 @@ const REMEMBERED_MS = 10_000
 /** A timer may fire this much too early. */
 const TIMER_EARLY_MS = 1
 
-/** A healthy member has answered by then, or has said that it loads the value (PROTOCOL Q4). */
-export const ANSWERS_WITHIN_MS = 2 * SILENCE_MS_MIN
+/** By then a healthy member has answered or said that it loads the value, or else a backup has (PROTOCOL Q4). */
+export const ANSWERS_WITHIN_MS = 150
 /**
  * Processes that have just started compile their code, often several at once on one machine. So a process gives all
  * others more time after its first link. Otherwise each one would call the origin for the first keys after a deploy.
@@ -469,11 +470,12 @@ export class PeerLatency {
   }
 
   /**
-   * `ANSWERS_WITHIN_MS` for this peer: twice the limit for a silence, because no two stalls are equal. A peer that is
-   * silent for longer than that limit is probably dead.
+   * `ANSWERS_WITHIN_MS` for this peer. After a stall it is twice the limit for a silence, because no two stalls are equal.
+   * A peer that is silent for longer than that limit is probably dead.
    */
   get answersWithinMs(): number {
-    return this.isSilent ? ANSWERS_WITHIN_MS : 2 * this.#currentLimitMs()
+    const limitMs = this.#currentLimitMs()
+    return this.isSilent || limitMs === SILENCE_MS_MIN ? ANSWERS_WITHIN_MS : 2 * limitMs
   }
 
   stop(): void {

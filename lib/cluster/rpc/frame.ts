@@ -162,7 +162,7 @@ const NAME_BYTES = 16
 const SMALL_BYTES = 256
 
 /** A key in `found`, without its value and its tags. */
-export const FOUND_KEY_BYTES = 30
+export const FOUND_KEY_BYTES = 41
 /** Each digest in a message. */
 export const DIGEST_BYTES = 8
 
@@ -178,7 +178,7 @@ export function roughBytes(message: Message): number {
     case 'changed':
       return message.replies.reduce((bytes, { reply }) => bytes + answerBytes(reply), SMALL_BYTES)
     case 'readMany':
-      return message.keys.reduce((bytes, key) => bytes + key.length + 4, SMALL_BYTES + 4 * message.nearReads.length)
+      return message.keys.reduce((bytes, key) => bytes + key.length + 4, SMALL_BYTES)
     case 'found': {
       const plainBytes = SMALL_BYTES + message.bytes.length + message.states.length * FOUND_KEY_BYTES
       return message.near.reduce((bytes, { tags }) => bytes + tags.length, plainBytes)
@@ -190,6 +190,10 @@ export function roughBytes(message: Message): number {
       return SMALL_BYTES + message.json.length
     case 'lease':
       return SMALL_BYTES + (message.previous?.bytes.length ?? 0)
+    case 'invalidate':
+      return SMALL_BYTES + (message.change.type === 'replace' ? message.change.bytes.length : 0)
+    case 'nearReads':
+      return message.keys.reduce((bytes, { namespace, key }) => bytes + NAME_BYTES + namespace.length + key.length, 0)
     case 'regionValue':
       return SMALL_BYTES + (message.value?.bytes.length ?? 0)
     case 'regionChanges':

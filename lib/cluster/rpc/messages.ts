@@ -34,6 +34,7 @@ import {
   weight,
   type writeId
 } from './fields.ts'
+import { NEAR_LAYOUTS, readLease } from './near-messages.ts'
 import { ORIGIN_LAYOUTS } from './origin-messages.ts'
 import { REPLICA_LAYOUTS } from './partition-messages.ts'
 import { REGION_LAYOUTS } from './region-messages.ts'
@@ -201,11 +202,8 @@ export const LAYOUTS = {
     key: keyText,
     mode: oneOf(...READ_MODES),
     freshness: oneOf(...READ_FRESHNESS),
-    /**
-     * Above 0 if the reader may keep the value near. Then it is the number of reads since the last request: those that
-     * the near entry has answered, and this one.
-     */
-    nearReads: count,
+    /** The reader wants to keep a near copy of the value, and so asks for a read lease (PROTOCOL N1). */
+    keepsCopy: flag,
     /** False if the reader only asks whether there is a value. The reply may then lack its bytes. */
     needsBytes: flag
   },
@@ -213,8 +211,7 @@ export const LAYOUTS = {
   readMany: {
     namespace: namespaceText,
     keys: listOf(keyText, KEYS_MAX, 'keys'),
-    /** As in `read`, for each key. Empty if all are 0. */
-    nearReads: listOf(count, KEYS_MAX, 'near reads'),
+    keepsCopy: flag,
     needsBytes: flag
   },
   /** The result of a load under this lease. */
@@ -246,8 +243,8 @@ export const LAYOUTS = {
       object({
         stale: flag,
         tags: tagBytes,
-        /** The key is hot, so the reader may keep the value in its near cache for a moment (PROTOCOL N4). */
-        isHot: flag,
+        /** The reader may keep a near copy of the value. */
+        readLease: optional(readLease),
         /** The reader loads a new value in the background, and its callers get this one. */
         lease: optional(object({ lease: real, instanceId: real, reason }))
       })
@@ -261,8 +258,8 @@ export const LAYOUTS = {
     /** Where the value of each key ends in `bytes`. */
     ends: listOf(count, KEYS_MAX, 'ends'),
     stamps: listOf(real, KEYS_MAX, 'stamps'),
-    /** The values that the reader may keep near, by their rising places in this part. */
-    near: listOf(object({ place: count, expiresAtMs: real, tags: tagBytes, isHot: flag }), KEYS_MAX, 'near values'),
+    /** The values of which the reader may keep near copies, by their rising places in this part. */
+    near: listOf(object({ place: count, expiresAtMs: real, tags: tagBytes, readLease }), KEYS_MAX, 'near values'),
     bytes: valueBytes
   },
   /** The caller is to load the value itself, and to send the result as `finishLoad` under this lease. */
@@ -301,7 +298,8 @@ export const LAYOUTS = {
   persisted: { caches: listOf(object({ namespace: namespaceText, persist: flag }), DECLARED_MAX, 'caches') },
   ...CHANGES_LAYOUTS,
   ...ORIGIN_LAYOUTS,
-  ...REPLICA_LAYOUTS
+  ...REPLICA_LAYOUTS,
+  ...NEAR_LAYOUTS
 } as const
 
 export type MessageType = keyof typeof LAYOUTS
@@ -363,6 +361,7 @@ export type Notice =
   | MembershipMessage
   | MessageOf<'originWritePending' | 'originWriteAwaited' | 'tokenOver'>
   | MessageOf<'permitOver' | 'lost' | 'capacityFreed' | 'leaseAwaited' | 'persisted'>
+  | MessageOf<keyof typeof NEAR_LAYOUTS>
 export type Reply = Exclude<Message, Request | Notice>
 export type DeclaredCache = ValueOf<typeof declaredCache>
 export type MemberFields = ValueOf<typeof memberRecord>

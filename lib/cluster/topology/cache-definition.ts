@@ -114,13 +114,6 @@ export interface BehindTerms {
   readonly retryForMs: number
 }
 
-export interface NearTerms {
-  readonly maxEntries: number
-  readonly maxBytes: number
-  /** Only hot keys are kept near. */
-  readonly isForHot: boolean
-}
-
 export interface CacheDefinition {
   readonly name: string
   /** Name and version as one string. Records and requests carry it. */
@@ -146,8 +139,8 @@ export interface CacheDefinition {
   readonly valueBytesMax: number
   /** The most bytes of this cache in this member. `Infinity` means no limit but that of the member. */
   readonly bytesMax: number
-  /** The limits of the near cache. Undefined means that there is none. */
-  readonly near: NearTerms | undefined
+  /** This process keeps near copies of the values that it reads. */
+  readonly near: boolean
   /** Callers get frozen values, and may share one. */
   readonly isFrozen: boolean
   /** The number of backups of each value. */
@@ -272,6 +265,13 @@ function shown(option: unknown): string {
 /** False if no read ever gets a stale value of this cache. Then a soft clear can drop all records at once. */
 export function mayBeStale({ isBare, staleWhileRevalidateMs, staleIfErrorMs }: CacheDefinition): boolean {
   return isBare || staleWhileRevalidateMs > 0 || staleIfErrorMs > 0
+}
+
+/** Every change that replaces a value waits for all backups, so a healthy backup has what the primary has (PROTOCOL Q2). */
+export function hasCurrentBackups(definition: CacheDefinition): boolean {
+  const { backups, backupAcks, load } = definition
+  // Neither `refresh` nor a soft clear waits for backups.
+  return backupAcks >= backups && load === undefined && !mayBeStale(definition)
 }
 
 /** Every member keeps the declarations of all others, up to `NAMESPACES_MAX`. So one process must not declare too many. */

@@ -76,7 +76,7 @@ export class PartitionMap {
       minMembers: deps.minMembers,
       hasDeparted: peer => !isPresentIn(membership.view, peer),
       isSuspect: peer => membership.peers.isSuspect(peer),
-      hasExited: peer => membership.view.get(peer)?.status === 'left' || membership.peers.hasExited(peer),
+      hasExited: peer => membership.peers.hasExited(peer),
       countMembers: () => this.table.ids.length,
       sinceStallMs: () => deps.clock.monotonic() - membership.peers.stallEndedAtMs,
       deathDelayMs: () => membership.deathDelayMs,

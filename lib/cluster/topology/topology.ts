@@ -70,7 +70,7 @@ export class Topology {
     if (certainUntilMs === Number.POSITIVE_INFINITY) return true
     const { clock } = this.#deps
     // Each clock may hide a stall. The monotonic one pauses while a machine sleeps, and the other can be set back.
-    return clock.turnMs() < certainUntilMs && clock.wall() - tickedWallMs < LEASE_MS
+    return clock.monotonic() < certainUntilMs && clock.wall() - tickedWallMs < LEASE_MS
   }
 
   /**
@@ -271,6 +271,11 @@ export class Topology {
   /** The peer has not answered for 2.5 s, and nobody hears it. So it counts for nothing. */
   isSuspect(peer: PeerId): boolean {
     return this.#membership.peers.isSuspect(peer)
+  }
+
+  /** See `Protocol.hasExited`. */
+  hasExited(peer: PeerId): boolean {
+    return this.#membership.peers.hasExited(peer)
   }
 
   /** See `Membership.sinceHeardMs`. */

@@ -89,7 +89,7 @@ export function readFor(
 ): Cancel | undefined {
   const { self, client, server, topology } = deps
   const mode = mayLoad ? 'load' : 'stored'
-  const read = { type: 'read', namespace, key, mode, freshness: 'fresh', nearReads: 0, needsBytes: true } as const
+  const read = { type: 'read', namespace, key, mode, freshness: 'fresh', keepsCopy: false, needsBytes: true } as const
   const primary = topology.primaryOfKey(namespace, key)
   const onReply = (reply: Reply | CallFailed): void => {
     if (reply.type === 'waiting') return

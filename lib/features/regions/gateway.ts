@@ -5,6 +5,7 @@
  */
 
 import type { PeerId } from '../../base/ports/transport.ts'
+import type { Holders } from '../../cache/near-cache/holders.ts'
 import { PARTITIONS } from '../../cluster/placement/hash.ts'
 import type { MessageOf } from '../../cluster/rpc/messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
@@ -28,6 +29,7 @@ export interface GatewayDeps extends AnswerDeps, Pick<Context, 'links' | 'timeou
   readonly store: Pick<Store, 'namesIn' | 'lastPosition'>
   readonly partitions: Pick<Partitions, 'isCaughtUp' | 'confirm' | 'spreadTombstones'>
   readonly changes: ForeignChanges
+  readonly holders: Pick<Holders, 'unconfirmedOf' | 'afterConfirmed'>
   /** Whether this region has heard of all changes in the others, except for one of them. */
   readonly knowsAllBut: (region: string | undefined) => boolean
 }
@@ -137,9 +139,16 @@ export class Gateway {
         partition,
         write,
         BACKUP_MS_MAX,
-        ({ end }) => resolve(end !== 'moved'),
+        ({ end }) => this.#afterHolders(part, () => resolve(end !== 'moved')),
         () => {}
       )
     )
+  }
+
+  /** `waitForBackups({ regions: true })` covers the near copies here, unless a holder is as late as a dead backup. */
+  #afterHolders({ changes }: Part, onEnd: () => void): void {
+    const { holders } = this.#deps
+    const invalidations = changes.flatMap(({ namespace, key }) => holders.unconfirmedOf(namespace, key))
+    holders.afterConfirmed(invalidations, onEnd, { timeoutMs: BACKUP_MS_MAX, onTimeout: onEnd })
   }
 }

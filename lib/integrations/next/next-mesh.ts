@@ -9,7 +9,7 @@ import { Revalidations } from './revalidations.ts'
 const WAIT_MS_MAX = 1_000
 
 /** The options of both caches. Each entry gets a TTL of its own. */
-const STORED = { ttl: 'forever', maxValueBytes: '14mb', near: {}, values: 'copy', regions: 'copy' } as const
+const STORED = { ttl: 'forever', maxValueBytes: '14mb', regions: 'copy' } as const
 
 /** If the cache refuses the value, the old one must go. Otherwise Next would show it after each new rendering. */
 export async function replace<T>(cache: Cache<T>, key: string, value: T, options: SetOptions): Promise<void> {

@@ -69,7 +69,7 @@ export class Revalidations {
       ttl: '30s',
       refreshAhead: 0.5,
       load: async (key: string) => (await this.#records.get(key)) ?? NEVER,
-      near: { maxEntries: 100_000 }
+      values: 'frozen'
     })
     this.#records.on('evict', () => {
       this.#beginning ??= this.#beginAnew()

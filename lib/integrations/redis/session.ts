@@ -14,7 +14,7 @@ export const SERVER_CACHE = {
   regions: 'copy',
   ttl: 'forever',
   maxValueBytes: '14mb',
-  // Clients of two servers expect to read at once what the other one has written.
+  // Clients keep locks and counters here, which must not lag even while keys move.
   near: false
 } as const
 

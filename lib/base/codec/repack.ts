@@ -1,0 +1,57 @@
+/**
+ * A second encoding for values that one process decodes again and again. It is about four times as fast to decode.
+ *
+ * `values.ts` writes the property names into each object, because peers must not depend on a common table. A near copy
+ * never leaves its process. So it can refer to a table of the object shapes that this process has seen, for which
+ * msgpackr compiles a reader each.
+ */
+import { Packr, RESET_BUFFER_MODE } from 'msgpackr'
+import { isPlainFormat } from './values.ts'
+
+/** Shapes stay for the life of the process, so these limits bound their memory. Further shapes are written in full. */
+const SHAPES_MAX = 1_024
+const PROPERTIES_MAX = 128
+/** Any other name is probably data, such as an id, and would give each object a shape of its own. */
+const FIELD_NAME = /^[A-Za-z_$@][\w$-]{0,31}$/
+/** The first bytes of MessagePack for maps and arrays: the short forms, and those with a length. */
+const CONTAINERS = { shortFrom: 0x80, shortTo: 0x9f, longFrom: 0xdc, longTo: 0xdf } as const
+
+const packr = new Packr({ structures: [], maxSharedStructures: SHAPES_MAX, useToJSON: false })
+
+/** True for an object or an array that has only the types of JSON. Other values would gain nothing. */
+export function mayRepack(bytes: Uint8Array): boolean {
+  const { shortFrom, shortTo, longFrom, longTo } = CONTAINERS
+  const first = bytes[1] ?? 0
+  return isPlainFormat(bytes) && ((first >= shortFrom && first <= shortTo) || (first >= longFrom && first <= longTo))
+}
+
+/** A copy in memory of its own, because a part of Node's pool would keep all of it alive. msgpackr prefers a Buffer. */
+export function copyForRepack(bytes: Uint8Array): Uint8Array {
+  const copy = Buffer.allocUnsafeSlow(bytes.length)
+  copy.set(bytes)
+  return copy
+}
+
+/** Overwrites the encoded `value` in `bytes`. Returns its new length for `decodeRepacked`, or 0 if the bytes stay. */
+export function repack(bytes: Uint8Array, value: unknown): number {
+  if (!mayRepack(bytes) || !hasFixedShapes(value)) return 0
+  const packed = packr.pack(value, RESET_BUFFER_MODE)
+  if (packed.length > bytes.length) return 0
+  bytes.set(packed)
+  return packed.length
+}
+
+export function decodeRepacked(bytes: Uint8Array, length: number): unknown {
+  return packr.unpack(bytes, length)
+}
+
+function hasFixedShapes(value: unknown): boolean {
+  if (typeof value !== 'object' || value === null) return true
+  if (Array.isArray(value)) return value.every(hasFixedShapes)
+  let properties = 0
+  for (const name in value) {
+    const isField = ++properties <= PROPERTIES_MAX && FIELD_NAME.test(name) && name !== '__proto__'
+    if (!isField || !hasFixedShapes((value as Record<string, unknown>)[name])) return false
+  }
+  return true
+}

@@ -1,0 +1,290 @@
+/**
+ * The primary's side of the near cache: which members hold copies of its keys, and how they learn of a change. The
+ * holder's side is `near-caches.ts`.
+ *
+ *   a read ─▶ the reader holds the key, and its lease is renewed (`read-lease.ts`)
+ *   a new value ─▶ to each holder over its link ────────────────────────┬─▶ confirmed, or the lease has expired
+ *   a delete ─▶ one broadcast ─▶ unconfirmed? once more, over the link ─┘      └─▶ the write resolves
+ *
+ * A holder stays one while it takes the new values. After any other invalidation it must read the key again.
+ */
+import { LRUCache } from 'lru-cache'
+import { recordName } from '../../base/bytes.ts'
+import { NO_TAGS } from '../../base/codec/tags.ts'
+import type { Random } from '../../base/ports/runtime.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
+import type { NearChange, ReadLeaseGrant } from '../../cluster/rpc/near-messages.ts'
+import type { Context } from '../../cluster/topology/context.ts'
+import { freshUntil } from '../../store/lifetime.ts'
+import { ALL_CACHES, type RangeTombstone } from '../../store/range-tombstones.ts'
+import type { StoredRecord } from '../../store/record.ts'
+import type { RecordKey } from '../../store/scan.ts'
+import type { Broadcasts } from './broadcasts.ts'
+import { HolderWaits, type WaitTerms } from './holder-waits.ts'
+import { type Invalidation, ReadLease } from './read-lease.ts'
+
+/** Shorter than the 3 s after which others take over from a silent primary. So its leases have expired by then. */
+export const READ_LEASE_MS_MAX = 2_000
+/** While invalidations are unconfirmed, leases, broadcasts and waits are checked so often. */
+const CHECK_EVERY_MS = 25
+/** A larger value is fetched by the holders that still want it. */
+const PUSHED_BYTES_MAX = 8 * 1024
+/** A holder that owes so many answers gets no new values. So it cannot owe much more than one for each key that it holds. */
+const PUSHED_UNCONFIRMED_MAX = 1_024
+/** The heap that a key takes in the table, without its characters. */
+const HELD_KEY_BYTES = 280
+
+export interface HoldersDeps
+  extends Pick<Context, 'clock' | 'meshClock' | 'links' | 'outbox' | 'stats' | 'topology' | 'versions' | 'timeoutMs'> {
+  readonly random: Random
+  readonly broadcasts: Pick<Broadcasts, 'dropped'>
+  /** The limit for the table of held keys. */
+  readonly bytesMax: number
+}
+
+interface HeldKey extends RecordKey {
+  leases: readonly ReadLease[]
+  /** Counts the reads of holders. */
+  grants: number
+}
+
+/** An invalidation that has only been broadcast, and its change. */
+type Broadcast = readonly [Invalidation, NearChange]
+
+const NONE: readonly never[] = []
+
+export class Holders {
+  readonly #deps: HoldersDeps
+  readonly #leases = new Map<PeerId, ReadLease>()
+  /** By `recordName`. A key that is pushed out is invalidated. */
+  readonly #held: LRUCache<string, HeldKey>
+  readonly #waits: HolderWaits
+  #lastNumber = 0
+  /** The broadcasts since the last check, and those of the time before it. */
+  #recentBroadcasts: Broadcast[] = []
+  #dueBroadcasts: Broadcast[] = []
+  #willCheck = false
+
+  constructor(deps: HoldersDeps) {
+    this.#deps = deps
+    this.#held = new LRUCache({
+      maxSize: Math.max(1, Math.floor(deps.bytesMax)),
+      sizeCalculation: (_, name) => HELD_KEY_BYTES + 2 * name.length,
+      dispose: held => this.#drop(held)
+    })
+    this.#waits = new HolderWaits(deps)
+    const { links } = deps
+    links.listen(['invalidated'], (peer, { number, isKept }) => this.#leases.get(peer)?.confirmed(number, isKept))
+    // The holder may not have noticed that the link is down. It has when the next one is up.
+    links.down.on(() => this.#checkLeases())
+    links.up.on(({ peer }) => this.#end(this.#leases.get(peer)))
+  }
+
+  // ── reads ──
+
+  /** The peer keeps a copy of this key. Undefined if it may not, because the table has no room for the key. */
+  grant(peer: PeerId, { namespace, key }: RecordKey): ReadLeaseGrant | undefined {
+    const name = recordName(namespace, key)
+    const held = this.#held.get(name) ?? this.#held.set(name, { namespace, key, leases: NONE, grants: 0 }).get(name)
+    if (held === undefined) return undefined
+    const nowMs = this.#deps.clock.monotonic()
+    const lease = this.#renewableLeaseOf(peer, nowMs)
+    lease.namespaces.add(namespace)
+    held.grants++
+    if (!held.leases.includes(lease)) held.leases = held.leases.filter(({ isEnded }) => !isEnded).concat(lease)
+    return { id: lease.id, ms: lease.renew(nowMs) }
+  }
+
+  #renewableLeaseOf(peer: PeerId, nowMs: number): ReadLease {
+    const known = this.#leases.get(peer)
+    if (known?.mayRenew(nowMs) === true) return known
+    this.#end(known)
+    const { random, timeoutMs } = this.#deps
+    // A write has 2.5 times `timeout`, and must outlast the lease of a frozen holder.
+    const lease = new ReadLease(peer, random.integer(2 ** 32), Math.min(READ_LEASE_MS_MAX, timeoutMs))
+    this.#leases.set(peer, lease)
+    return lease
+  }
+
+  /** Copies of this key are in use, so it should stay in the table. */
+  used({ namespace, key }: RecordKey): void {
+    this.#held.get(recordName(namespace, key))
+  }
+
+  // ── changes ──
+
+  /** A key of this member has another value or another expiry, or was deleted. */
+  changed(record: StoredRecord): void {
+    const held = this.#heldKey(record.namespace, record.key)
+    if (held === undefined) return
+    const isDelete = record.kind === 'tombstone'
+    if (isDelete || freshUntil(record) <= this.#deps.meshClock.now()) this.#broadcastDrop(held, isDelete)
+    else if (record.bytes.length > PUSHED_BYTES_MAX) this.#drop(held)
+    else this.#push(held, record)
+  }
+
+  /** The key was evicted. Its copies go too, because a soft clear finds only the keys in the store. */
+  evicted({ namespace, key }: RecordKey): void {
+    const held = this.#heldKey(namespace, key)
+    if (held !== undefined) this.#drop(held)
+  }
+
+  /** The store has a new range or tag tombstone. Its caller tells the data members itself (PROTOCOL T4). */
+  cleared(tombstone: RangeTombstone): void {
+    const { namespace } = tombstone
+    const table = this.#deps.topology.table()
+    for (const lease of this.#leases.values()) {
+      const isConcerned = namespace === ALL_CACHES || lease.namespaces.has(namespace)
+      if (isConcerned && !table.has(lease.peer)) this.#send(lease, { type: 'clear', tombstone }, namespace)
+    }
+  }
+
+  /** This member may no longer hear of all changes of the keys that are held. */
+  dropAll(): void {
+    for (const lease of this.#leases.values()) {
+      if (lease.namespaces.size > 0) this.#send(lease, { type: 'dropAll' }, ALL_CACHES)
+      lease.namespaces.clear()
+    }
+  }
+
+  /** Undefined if nobody holds the key. */
+  #heldKey(namespace: string, key: string): HeldKey | undefined {
+    const held = this.#held.size === 0 ? undefined : this.#held.peek(recordName(namespace, key))
+    return held?.leases.length === 0 ? undefined : held
+  }
+
+  /** Empties the list of holders, and returns it. The key stays, because a `Map` is slow if one key comes and goes. */
+  #takeLeases(held: HeldKey): ReadLease[] {
+    const leases = held.leases.filter(({ isEnded }) => !isEnded)
+    held.leases = NONE
+    return leases
+  }
+
+  #drop(held: HeldKey, leases = this.#takeLeases(held)): void {
+    const { namespace, key } = held
+    for (const lease of leases) this.#send(lease, { type: 'drop', namespace, key, isDelete: false }, namespace, key)
+  }
+
+  #push(held: HeldKey, record: StoredRecord): void {
+    const { namespace, key, stamp, negative, bytes, lifetime } = record
+    const [expiresAtMs, tags] = [freshUntil(record), lifetime?.tags ?? NO_TAGS]
+    const change = { type: 'replace', namespace, key, stamp, expiresAtMs, negative, bytes, tags } as const
+    const nowMs = this.#deps.clock.monotonic()
+    const { grants } = held
+    for (const lease of this.#takeLeases(held)) {
+      if (!lease.isRunning(nowMs) || lease.unconfirmedCount >= PUSHED_UNCONFIRMED_MAX) {
+        this.#drop(held, [lease])
+        continue
+      }
+      held.leases = held.leases.concat(lease)
+      this.#send(lease, change, namespace, key).onConfirmed.push(isKept => {
+        // A later read of the holder may have overtaken its answer, and then it has a copy again.
+        if (!isKept && held.grants === grants) held.leases = held.leases.filter(other => other !== lease)
+      })
+    }
+  }
+
+  #broadcastDrop(held: HeldKey, isDelete: boolean): void {
+    const { namespace, key } = held
+    const leases = this.#takeLeases(held)
+    if (leases.length === 0) return
+    const number = ++this.#lastNumber
+    const change = { type: 'drop', namespace, key, isDelete } as const
+    for (const lease of leases) this.#recentBroadcasts.push([this.#expect(lease, number, namespace, key), change])
+    this.#deps.broadcasts.dropped({ number, namespace, key, isDelete, leases: leases.map(({ id }) => id) })
+  }
+
+  /** If the link is down or full, the invalidation stays unconfirmed, and the lease expires. */
+  #send(lease: ReadLease, change: NearChange, namespace: string, key?: string): Invalidation {
+    const invalidation = this.#expect(lease, ++this.#lastNumber, namespace, key)
+    this.#deps.outbox.post(lease.peer, 0, { type: 'invalidate', number: invalidation.number, change })
+    return invalidation
+  }
+
+  #expect(lease: ReadLease, number: number, namespace: string, key: string | undefined): Invalidation {
+    this.#deps.stats.invalidationsSentTotal++
+    this.#checkLater()
+    return lease.expect(number, namespace, key, this.#deps.clock.monotonic())
+  }
+
+  // ── waiting for holders ──
+
+  /** A write of this key would wait for nobody. */
+  isFree(namespace: string, key: string): boolean {
+    if (this.#leases.size === 0) return true
+    const isHeld = (version: string): boolean => this.#heldKey(version, key) !== undefined
+    const isHeldInAnyVersion = isHeld(namespace) || this.#deps.versions.othersOf(namespace).some(isHeld)
+    return !isHeldInAnyVersion && this.unconfirmedOf(namespace, key).length === 0
+  }
+
+  /**
+   * The invalidations that a write of this key waits for, in all versions of its cache. Those of earlier writes count
+   * too, because their holders are no longer in the table. The `writer` deals with its own copy when it gets the reply.
+   */
+  unconfirmedOf(namespace: string, key: string, writer?: PeerId): readonly Invalidation[] {
+    let found: readonly Invalidation[] = NONE
+    for (const lease of this.#leases.values()) {
+      if (lease.unconfirmedCount === 0) continue
+      const own = lease.peer === writer ? undefined : lease.unconfirmedOf(namespace, key)
+      if (own !== undefined) found = found.concat(own)
+      for (const other of this.#deps.versions.othersOf(namespace))
+        found = found.concat(lease.unconfirmedOf(other, key) ?? NONE)
+    }
+    return found
+  }
+
+  /** The invalidations that a clear waits for. The namespace may stand for all caches. */
+  unconfirmedIn(namespace: string): readonly Invalidation[] {
+    const concerned = [ALL_CACHES, ...this.#deps.topology.versionsOf(namespace)]
+    return [...this.#leases.values()]
+      .flatMap(lease => lease.allUnconfirmed())
+      .filter(invalidation => namespace === ALL_CACHES || concerned.includes(invalidation.namespace))
+  }
+
+  /** Calls `onEnd` when no holder can return one of these outdated copies. That takes one lease time at most. */
+  afterConfirmed(invalidations: readonly Invalidation[], onEnd: () => void, terms?: WaitTerms): void {
+    this.#waits.begin(invalidations, onEnd, terms)
+  }
+
+  // ── the timer ──
+
+  #checkLater(): void {
+    if (this.#willCheck) return
+    this.#willCheck = true
+    this.#deps.clock.after(CHECK_EVERY_MS, () => {
+      this.#willCheck = false
+      this.#repeatBroadcasts()
+      this.#checkLeases()
+      this.#waits.check(CHECK_EVERY_MS)
+      const hasWork = this.#waits.size > 0 || [...this.#leases.values()].some(lease => lease.unconfirmedCount > 0)
+      if (hasWork) this.#checkLater()
+    })
+  }
+
+  /** Gossip may be lost, and a link delivers or closes. */
+  #repeatBroadcasts(): void {
+    const { outbox, stats } = this.#deps
+    for (const [{ lease, number, isConfirmed }, change] of this.#dueBroadcasts) {
+      if (isConfirmed || lease.isEnded) continue
+      stats.invalidationsRepeatedTotal++
+      outbox.post(lease.peer, 0, { type: 'invalidate', number, change })
+    }
+    this.#dueBroadcasts = this.#recentBroadcasts
+    this.#recentBroadcasts = []
+  }
+
+  #checkLeases(): void {
+    const { clock, links, topology } = this.#deps
+    const nowMs = clock.monotonic()
+    for (const lease of this.#leases.values()) {
+      const isCutOff = !links.has(lease.peer) && !lease.isRunning(nowMs)
+      if (isCutOff || lease.isOverdue(nowMs) || topology.hasExited(lease.peer)) this.#end(lease)
+    }
+  }
+
+  #end(lease: ReadLease | undefined): void {
+    if (lease === undefined) return
+    lease.end()
+    this.#leases.delete(lease.peer)
+  }
+}

@@ -1,0 +1,123 @@
+/**
+ * The read lease of one holder, as the primary sees it (PROTOCOL N2). It covers all copies that this holder has of the
+ * primary's keys.
+ *
+ * A write waits until the holder has confirmed its invalidation, or until the lease has expired. Two rules make that
+ * both safe and short:
+ *
+ * 1. A lease is never extended beyond one lease time after its oldest unconfirmed invalidation. So a holder that reads
+ *    and does not confirm cannot keep a write waiting.
+ * 2. A lease that has expired with an unconfirmed invalidation is never renewed, because that write has resolved. The
+ *    holder gets a lease with another id, and drops its copies.
+ */
+import { BusyMap } from '../../base/busy-map.ts'
+import { recordName } from '../../base/bytes.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
+import { RisingMap } from '../../base/rising-map.ts'
+
+/** A change that one holder has been told. */
+export class Invalidation {
+  readonly lease: ReadLease
+  readonly number: number
+  readonly namespace: string
+  /** Undefined if it concerns many keys. */
+  readonly key: string | undefined
+  readonly sentAtMs: number
+  isConfirmed = false
+  /** Called with the answer of the holder, if it comes. */
+  readonly onConfirmed: ((isKept: boolean) => void)[] = []
+
+  constructor(lease: ReadLease, number: number, namespace: string, key: string | undefined, sentAtMs: number) {
+    this.lease = lease
+    this.number = number
+    this.namespace = namespace
+    this.key = key
+    this.sentAtMs = sentAtMs
+  }
+
+  /** The holder may still return the outdated copy. */
+  isOpen(nowMs: number): boolean {
+    return !this.isConfirmed && this.lease.isRunning(nowMs)
+  }
+}
+
+export class ReadLease {
+  readonly peer: PeerId
+  readonly id: number
+  /** The caches of which the holder may have copies. */
+  readonly namespaces = new Set<string>()
+  /** The holder uses no copy under this lease, now or later. */
+  isEnded = false
+  readonly #lengthMs: number
+  #untilMs = 0
+  readonly #unconfirmed = new RisingMap<Invalidation>()
+  /** The latest unconfirmed invalidation of each key. It settles the earlier ones too. */
+  readonly #latest = new BusyMap<string, Invalidation>()
+
+  constructor(peer: PeerId, id: number, lengthMs: number) {
+    this.peer = peer
+    this.id = id
+    this.#lengthMs = lengthMs
+  }
+
+  get unconfirmedCount(): number {
+    return this.#unconfirmed.size
+  }
+
+  isRunning(nowMs: number): boolean {
+    return nowMs < this.#untilMs
+  }
+
+  mayRenew(nowMs: number): boolean {
+    return this.isRunning(nowMs) || this.#unconfirmed.size === 0
+  }
+
+  /** Returns how long the lease runs from now on. */
+  renew(nowMs: number): number {
+    this.#untilMs = (this.#oldest()?.sentAtMs ?? nowMs) + this.#lengthMs
+    return this.#untilMs - nowMs
+  }
+
+  /** The holder has owed an answer for a whole lease time, so the lease has expired. */
+  isOverdue(nowMs: number): boolean {
+    return nowMs >= (this.#oldest()?.sentAtMs ?? nowMs) + this.#lengthMs
+  }
+
+  end(): void {
+    this.isEnded = true
+    this.#untilMs = 0
+  }
+
+  /** Notes an invalidation that is about to be sent. */
+  expect(number: number, namespace: string, key: string | undefined, nowMs: number): Invalidation {
+    const invalidation = new Invalidation(this, number, namespace, key, nowMs)
+    this.#unconfirmed.set(number, invalidation)
+    if (key !== undefined) this.#latest.set(recordName(namespace, key), invalidation)
+    return invalidation
+  }
+
+  /** An invalidation that has come by gossip and over the link is confirmed twice. */
+  confirmed(number: number, isKept: boolean): void {
+    const invalidation = this.#unconfirmed.get(number)
+    if (invalidation === undefined) return
+    this.#unconfirmed.delete(number)
+    const { namespace, key } = invalidation
+    if (key !== undefined && this.unconfirmedOf(namespace, key) === invalidation)
+      this.#latest.delete(recordName(namespace, key))
+    invalidation.isConfirmed = true
+    for (const listener of invalidation.onConfirmed) listener(isKept)
+  }
+
+  unconfirmedOf(namespace: string, key: string): Invalidation | undefined {
+    return this.#latest.size === 0 ? undefined : this.#latest.get(recordName(namespace, key))
+  }
+
+  allUnconfirmed(): Invalidation[] {
+    return Array.from(this.#unconfirmed, ([, invalidation]) => invalidation)
+  }
+
+  #oldest(): Invalidation | undefined {
+    const { first } = this.#unconfirmed
+    return first === undefined ? undefined : this.#unconfirmed.get(first)
+  }
+}
