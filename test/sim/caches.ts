@@ -72,18 +72,18 @@ export function declareCaches(
   load: (key: string, signal: AbortSignal) => Promise<number>
 ): void {
   const ttl = '1h'
-  const backups = { backups: knobs.backups }
+  const common = { ttl, near: knobs.near, backups: knobs.backups } as const
   const acked = { backups: Math.max(1, knobs.backups), backupAcks: knobs.acks }
   const tags = knobs.tags ? { tags: (_: number, key: string) => [tagOf(key), TAG_OF_ALL] } : {}
   const loading = { loadTimeout: '10s', load: (key: string, { signal }: LoadContext) => load(key, signal) } as const
-  mesh.cache<number, string>('loaded', { ttl, ...loading, ...tags, ...backups })
-  mesh.cache<number>('plain', { ttl, ...backups })
-  mesh.cache<number>('guarded', { ttl, ...backups })
+  mesh.cache<number, string>('loaded', { ...common, ...loading, ...tags })
+  mesh.cache<number>('plain', common)
+  mesh.cache<number>('guarded', common)
   if (knobs.commands) stockOf(mesh, knobs)
   else counterOf(mesh, knobs)
-  mesh.cache<number>('safe', { ttl, ...acked })
-  mesh.cache<number>('copied', { ttl, ...backups })
-  mesh.cache<number>('near', { ttl, near: { maxEntries: KEYS.length - 1 }, ...tags, ...backups })
+  mesh.cache<number>('safe', { ...common, ...acked })
+  mesh.cache<number>('copied', common)
+  mesh.cache<number>('near', { ...common, ...tags })
   mesh.cache<string>('bulk', { ttl, backups: knobs.mixedBackups ? 1 + (knobs.backups % 2) : knobs.backups })
 }
 
@@ -91,7 +91,7 @@ export function counterOf(mesh: Mesh, { backups }: Knobs): Counter {
   return mesh.counter('hits', { ttl: '1h', backups })
 }
 
-/** Counts as values of a cache. */
+/** Counts as values of a cache. Like a counter, it has no near copies. */
 export function stockOf(mesh: Mesh, { backups }: Knobs): Cache<number> {
-  return mesh.cache<number>('stock', { ttl: '1h', backups })
+  return mesh.cache<number>('stock', { ttl: '1h', near: false, backups })
 }

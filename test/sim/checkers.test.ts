@@ -195,12 +195,12 @@ describe('the checker of deletes', () => {
     expect(() => readAtEnd(checker, { cache: 'plain', value: 1 })).toThrow(/^deletes stay deleted/)
   })
 
-  it('objects to a read in a stable view, but ignores near entries', () => {
+  it('objects to a read in a stable view, also from a near copy', () => {
     const { mesh, checker } = afterSet()
     endCall(mesh, checker, { kind: 'delete', cache: 'plain' })
     mesh.at(20_000)
     const read = { kind: 'get', cache: 'plain', value: 1 } as const
-    endCall(mesh, checker, { ...read, isNear: true })
+    expect(() => endCall(mesh, checker, { ...read, isNear: true })).toThrow(/^deletes stay deleted/)
     expect(() => endCall(mesh, checker, read)).toThrow(/^deletes stay deleted/)
   })
 

@@ -203,9 +203,10 @@ export class Clients {
   }
 
   #get(member: number, cache: 'loaded' | 'plain', key: string): void {
-    this.#calls.run({ kind: 'get', cache, key, member }, async () => ({
-      value: await this.#cacheOf(member, cache).get(key, this.#callerOptions())
-    }))
+    this.#calls.run({ kind: 'get', cache, key, member }, async () => {
+      const [value, source] = withSource(this.#cacheOf(member, cache), handle => handle.get(key, this.#callerOptions()))
+      return { value: await value, ...source }
+    })
   }
 
   /** Writes seldom and reads often, also several times at once. */
@@ -216,10 +217,7 @@ export class Clients {
     for (let i = 0; i < times; i++) this.#getEntry(member, 'near', key)
   }
 
-  /**
-   * Gossip invalidates an old near entry within milliseconds. So only a read right after the change finds one that has
-   * stayed.
-   */
+  /** An invalidation arrives within milliseconds. So only a read right after the change finds a copy that has stayed. */
   async #changeNear(member: number, key: string, isSet: boolean): Promise<void> {
     await this.#getEntry(member, 'near', key)
     await (isSet ? this.#set(member, 'near', key) : this.#delete(member, 'near', key))
@@ -248,22 +246,22 @@ export class Clients {
 
   /** Reads all keys in one call. Checkers judge each key like a `get`. */
   #getMany(member: number, cache: 'loaded' | 'plain'): void {
-    const values = this.#cacheOf(member, cache).getMany(KEYS)
+    const [values, source] = withSource(this.#cacheOf(member, cache), handle => handle.getMany(KEYS))
     for (const [index, key] of KEYS.entries())
       this.#calls.run({ kind: 'get', cache, key, member, isPart: true }, async () => ({
-        value: await resultAt(values, index)
+        value: await resultAt(values, index),
+        ...source
       }))
   }
 
   #getOrSet(member: number, key: string): void {
     const askedMs = this.#cluster.now
-    this.#calls.run({ kind: 'getOrSet', cache: 'loaded', key, member }, async () => ({
-      value: await this.#cacheOf(member, 'loaded').getOrSet(
-        key,
-        ({ signal }) => this.#origin.load(key, member, signal, askedMs),
-        this.#callerOptions()
+    this.#calls.run({ kind: 'getOrSet', cache: 'loaded', key, member }, async () => {
+      const [value, source] = withSource(this.#cacheOf(member, 'loaded'), handle =>
+        handle.getOrSet(key, ({ signal }) => this.#origin.load(key, member, signal, askedMs), this.#callerOptions())
       )
-    }))
+      return { value: await value, ...source }
+    })
   }
 
   #set(member: number, cache: 'plain' | 'safe' | 'copied' | 'near', key: string): Promise<void> {
@@ -326,6 +324,13 @@ export class Clients {
 
 function sourceOf(from: string): Partial<ClientCall> {
   return from === 'backup' ? { isCopy: true } : from === 'near' ? { isNear: true } : {}
+}
+
+/** Begins a read that does not tell its source. A near copy answers at once, so the counter of the cache shows it. */
+function withSource<T>(cache: Cache<number>, read: (cache: Cache<number>) => T): [T, Partial<ClientCall>] {
+  const before = cache.stats().reads.near
+  const result = read(cache)
+  return [result, cache.stats().reads.near > before ? { isNear: true } : {}]
 }
 
 async function resultAt(results: Promise<(number | undefined)[]>, index: number): Promise<number | undefined> {

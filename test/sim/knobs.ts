@@ -46,7 +46,7 @@ export interface Knobs {
   readonly bulk: boolean
   /** The mesh is watched for longer at the end. */
   readonly linger: boolean
-  /** Clients use `near`, which has a near cache. */
+  /** Readers keep near copies, and clients also use `near`, which is mostly read. Otherwise each read asks a replica. */
   readonly near: boolean
   /** Values of `loaded` and `near` have tags, and some deletes and clears use them. */
   readonly tags: boolean

@@ -12,6 +12,7 @@
  * - `--stalls` plays members that wake about when the network splits (`stalls.ts`).
  * - `--departures` plays a deploy, or one departure and one short fault, in which no call may fail (`departures.ts`).
  * - `--full` plays a cache that fills the memory, beside sessions that must stay (`full.ts`).
+ * - `--leases` plays short histories that provoke stale reads of near copies (`leases.ts`).
  *
  * A failure prints the command that replays it. `all traces` is one hash of everything that happened. It is the same on
  * every machine, in every Node, and for any number of jobs.
@@ -24,6 +25,7 @@ import { type DepartureKnobs, runDepartures } from './departures.ts'
 import { type DeployKnobs, runDeploys } from './deploys.ts'
 import { type FullKnobs, runFull } from './full.ts'
 import type { Knobs } from './knobs.ts'
+import { type LeaseKnobs, runLeases } from './leases.ts'
 import { type OverlapKnobs, runOverlaps } from './overlaps.ts'
 import { type RegionKnobs, runRegions } from './regions.ts'
 import { type DiskKnobs, runRestarts } from './restarts.ts'
@@ -42,7 +44,8 @@ const HISTORIES = {
   splits: runSplits,
   stalls: runStalls,
   departures: runDepartures,
-  full: runFull
+  full: runFull,
+  leases: runLeases
 }
 const KINDS = Object.keys(HISTORIES) as (keyof typeof HISTORIES)[]
 const CHOICES = `[--knobs '{}'] [${KINDS.map(kind => `--${kind}`).join(' | ')}]`
@@ -65,7 +68,8 @@ type AnyKnobs = Partial<
     SplitKnobs &
     StallKnobs &
     DepartureKnobs &
-    FullKnobs
+    FullKnobs &
+    LeaseKnobs
 >
 
 type Judge = (seed: number) => Promise<Outcome>
@@ -185,7 +189,8 @@ const args = commandLine(
     splits: { type: 'boolean', default: false },
     stalls: { type: 'boolean', default: false },
     departures: { type: 'boolean', default: false },
-    full: { type: 'boolean', default: false }
+    full: { type: 'boolean', default: false },
+    leases: { type: 'boolean', default: false }
   },
   USAGE
 )

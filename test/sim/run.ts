@@ -37,7 +37,6 @@ import { membershipIsCorrect } from './checkers/membership.ts'
 import { memoryIsBounded } from './checkers/memory.ts'
 import { smallerSideRefuses } from './checkers/min-members.ts'
 import { movedKeysAreNotLoaded } from './checkers/moved-keys.ts'
-import { nearEntriesKeepUp } from './checkers/near-lag.ts'
 import { reachableValuesAreRead } from './checkers/reachable-values.ts'
 import { allBackupsExist } from './checkers/replica-count.ts'
 import { replicasConverge } from './checkers/replicas-converge.ts'
@@ -295,7 +294,6 @@ class Simulation {
       membershipIsCorrect(history),
       oneOriginCall(history),
       noStaleReads(history, knobs),
-      nearEntriesKeepUp(history, knobs),
       this.#versions,
       oneCompareWins(history, knobs),
       countsAreExact(history, this.#knobs),

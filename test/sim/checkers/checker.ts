@@ -11,6 +11,9 @@ import type { Losses } from '../losses.ts'
  */
 export const TAKING_MS_MAX = 500
 
+/** The longest read lease, and so the most that a near copy may lag after a fault (N2). */
+export const LEASE_MS = 2_000
+
 export interface Span {
   readonly beganMs: number
   readonly endedMs: number
@@ -77,7 +80,7 @@ export interface ClientCall extends Span {
   readonly backups?: number
   /** A backup answered, because the primary was slow. The value may be outdated. */
   readonly isCopy?: boolean
-  /** A near entry answered. The value may be outdated. */
+  /** A near copy answered. In a `getMany`, one answered for at least one of the keys. */
   readonly isNear?: boolean
   /** `touch` found a value. */
   readonly isThere?: boolean
@@ -109,7 +112,7 @@ export interface MeshHistory {
   nowMs(): number
   /** Since then, all live members have had one view and all links. Infinity while they do not. */
   stableSinceMs(): number
-  /** The arrival of the last late frame. A member without an answer for 100 ms loads by itself (Q4). */
+  /** The arrival of the last late frame. A member without an answer for 150 ms loads by itself (Q4). */
   lateUntilMs(): number
   /** The end of the last separation (`losses.ts`). Infinity during one. Crashes and joins do not count. */
   lastSeparatedMs(): number

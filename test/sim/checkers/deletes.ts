@@ -18,7 +18,7 @@ const MARGIN_MS = 1_000
  * A delete is judged until all its tombstones may be lost. If a split outlasts tombstones, the delete must come from
  * the larger side or from before the split.
  *
- * `freshness.ts` judges reads in a stable view at once. `near-lag.ts` judges reads of near entries.
+ * `freshness.ts` judges reads in a stable view at once.
  */
 export function deletesStay(history: MeshHistory, { longSplits, loss }: Pick<Knobs, 'longSplits' | 'loss'>): Checker {
   const written = new Map<string, ClientCall>()
@@ -67,7 +67,6 @@ export function deletesStay(history: MeshHistory, { longSplits, loss }: Pick<Kno
         deletes.set(name, [...(deletes.get(name) ?? []).slice(1 - DELETES_KEPT), deletion])
       } else if (
         call.kind === 'get' &&
-        !call.isNear &&
         history.stableSinceMs() + IN_SYNC_AFTER_MS * (loss ? 2 : 1) < call.beganMs
       )
         judge(call, call.beganMs)

@@ -1,6 +1,6 @@
 import type { Knobs } from '../knobs.ts'
 import { confirmedBackups } from './changes.ts'
-import { type Checker, type ClientCall, type MeshHistory, Violation } from './checker.ts'
+import { type Checker, type ClientCall, LEASE_MS, type MeshHistory, Violation } from './checker.ts'
 
 const CHANGES_KEPT = 64
 /** If segments are lost, a read may go to a backup that is behind by this much. */
@@ -26,13 +26,14 @@ export function noStaleReads(
       const changesOfKey = changes.get(name) ?? []
       if (call.kind === 'set' || call.kind === 'delete') {
         // While views differ, a change may reach a member that is about to hand over the key.
-        if (history.stableSinceMs() > call.beganMs) return
-        const change = { ...call, backups: call.backups ?? defaultBackups, acked: confirmedBackups(call, history) }
+        const stableSinceMs = history.stableSinceMs()
+        if (stableSinceMs > call.beganMs) return
+        const backups = call.backups ?? defaultBackups
+        const change = { ...call, stableSinceMs, backups, acked: confirmedBackups(call, history) }
         changes.set(name, [...changesOfKey.slice(1 - CHANGES_KEPT), change])
         return
       }
-      // `near-lag.ts` judges near entries.
-      if (call.value === undefined || call.failed !== undefined || call.isNear) return
+      if (call.value === undefined || call.failed !== undefined) return
       const newer = changesOfKey.find(
         change =>
           change.failed === undefined &&
@@ -45,6 +46,7 @@ export function noStaleReads(
 }
 
 interface Change extends ClientCall {
+  readonly stableSinceMs: number
   readonly backups: number
   /** The number of backups that had the change when it was acknowledged. */
   readonly acked: number
@@ -57,11 +59,14 @@ interface Change extends ClientCall {
  *   are merged.
  * - Members may have crashed. Without backups, a lost value is a miss. With backups, an older copy may take its place,
  *   unless enough backups had the change.
- * - If the primary seems slow, a backup answers, which may be behind.
+ * - If the primary is silent, a backup answers, which may be behind.
+ * - After keys have moved, a near copy from the previous primary may answer until its lease expires. That is no excuse
+ *   for the member that has made the change.
  */
 function isJudged(read: ClientCall, change: Change, history: MeshHistory, loss: boolean): boolean {
   const { acked, backups, endedMs } = change
   if (loss && acked < backups && read.beganMs < endedMs + LAG_MS) return false
+  if (read.isNear && read.member !== change.member && read.beganMs < change.stableSinceMs + LEASE_MS) return false
   const isStable =
     endedMs < read.beganMs && history.stableSinceMs() < read.beganMs && history.lastSeparatedMs() < change.beganMs
   return (

@@ -1,0 +1,253 @@
+/**
+ * The application of the histories in `leases.ts`: all members read the same few keys and change them in every way. When a
+ * change resolves, all members read its key in that very moment, because an outdated copy lasts only for milliseconds.
+ */
+import type { Cache, LoadingCache } from '../../lib/api/cache.ts'
+import type { Mesh } from '../../lib/api/mesh.ts'
+import { isMeshError } from '../../lib/base/errors.ts'
+import type { Random } from '../../lib/base/ports/runtime.ts'
+import { BULK_FROM_BYTES } from '../../lib/cluster/rpc/outbox.ts'
+import type { Cluster } from '../../lib/testing.ts'
+import { mesh } from '../support/scenario.ts'
+import { FreshReads } from './checkers/fresh-reads.ts'
+
+const KEYS = ['k0', 'k1', 'k2', 'k3']
+/** Nobody changes these keys of `loaded`. */
+const STEADY_KEYS = ['s0', 's1', 's2', 's3']
+const TAG_OF_ALL = 'all'
+const LOAD_MS_MAX = 10
+/** A value that is sent to its holders, one that they must fetch, and one that takes the bulk lane. */
+const PADDINGS = ['', 'x'.repeat(10_000), 'x'.repeat(BULK_FROM_BYTES)]
+
+export const CHANGES = ['set', 'update', 'delete', 'invalidate', 'tag', 'clear', 'refresh'] as const
+type ChangeKind = (typeof CHANGES)[number]
+type CacheName = 'plain' | 'loaded'
+
+interface Row {
+  readonly id: number
+  readonly padding: string
+}
+
+export interface CallKnobs {
+  /** The kinds of changes that are made. */
+  readonly changes: readonly ChangeKind[]
+  /** Half of the invalidations, tags and clears are soft. */
+  readonly soft: boolean
+  /** Some values are too large to be sent to their holders, and some take the bulk lane. */
+  readonly large: boolean
+  /** Members with an odd index use another version of the caches. */
+  readonly versions: boolean
+  readonly values: 'copy' | 'frozen'
+  readonly backupAcks: 0 | 1
+}
+
+export interface EndedCall {
+  readonly what: string
+  readonly member: number
+  readonly cache: CacheName
+  /** An `update` or a `refresh` may wait for other callers, so it is no plain write. */
+  readonly kind: 'read' | 'write' | 'other'
+  readonly beganMs: number
+  readonly error: Error | undefined
+}
+
+/** The key of a call, and who makes it. */
+interface Target {
+  readonly member: number
+  readonly cache: CacheName
+  readonly key: string
+}
+
+export class LeaseCalls {
+  readonly fresh: FreshReads
+  /** The members that make calls. */
+  readonly callers = new Set<number>()
+  /** The open calls of each process. */
+  readonly open = new Map<Mesh, number>()
+  count = 0
+  loads = 0
+  steadyLoads = 0
+  violation: Error | undefined
+  readonly #t: Cluster
+  readonly #knobs: CallKnobs
+  readonly #random: Random
+  readonly #judge: (call: EndedCall) => void
+  #lastId = 0
+
+  /** `judge` throws if a call may not end as it did. Freshness is judged here. */
+  constructor(t: Cluster, knobs: CallKnobs, judge: (call: EndedCall) => void) {
+    this.#t = t
+    this.#knobs = knobs
+    this.#random = t.random.fork('calls')
+    this.#judge = judge
+    this.fresh = new FreshReads(() => t.now)
+  }
+
+  /** With `staleIfError`, a soft invalidation keeps the value. No load fails, so no read may return it. */
+  declareCaches(member: number): void {
+    const { values, backupAcks } = this.#knobs
+    const tags = (_: Row, key: string): string[] => (KEYS.includes(key) ? [key, TAG_OF_ALL] : [])
+    const common = { ttl: '1h', version: this.#versionOf(member), values, backupAcks, tags } as const
+    const load = (key: string): Promise<Row> => this.#load(key)
+    mesh(this.#t, member).cache<Row>('plain', common)
+    mesh(this.#t, member).cache<Row, string>('loaded', { ...common, staleIfError: '1m', load })
+  }
+
+  /** Loads the keys that never change, in each version. */
+  async warm(): Promise<void> {
+    for (const member of this.callers) await this.#cacheOf({ member, cache: 'loaded' }).getMany(STEADY_KEYS)
+    this.steadyLoads = 0
+  }
+
+  /** Makes one change, or two reads. */
+  step(changeShare: number): void {
+    const target = { member: this.#pick([...this.callers]), cache: this.#pickCache(), key: this.#pick(KEYS) }
+    if (this.#random.float() < changeShare) return void this.#changeAmidReads(target)
+    this.#read(target)
+    this.#read({ member: this.#pick([...this.callers]), cache: 'loaded', key: this.#pick([...KEYS, ...STEADY_KEYS]) })
+  }
+
+  readAll(member: number): void {
+    for (const cache of ['plain', 'loaded'] as const) for (const key of KEYS) this.#read({ member, cache, key })
+  }
+
+  // ── reads ──
+
+  #read(target: Target): void {
+    const [cache, { key }] = [this.#cacheOf(target), target]
+    const roll = this.#random.float()
+    if (roll < 0.1) this.#judgeRead('getMany', target, KEYS, () => cache.getMany(KEYS))
+    else if (roll < 0.25)
+      this.#judgeRead('getOrSet', target, [key], async () => [await cache.getOrSet(key, () => this.#load(key))])
+    else if (roll < 0.3) this.#judgeRead('peek', target, [key], async () => [cache.peek(key)])
+    else this.#judgeRead('get', target, [key], async () => [await cache.get(key)])
+  }
+
+  #judgeRead(method: string, target: Target, keys: string[], read: () => Promise<(Row | undefined)[]>): void {
+    void this.#call(method, 'read', target, async what => {
+      const began = this.fresh.now()
+      const rows = await read()
+      for (const [i, row] of rows.entries()) {
+        if (row === undefined) continue
+        this.fresh.read(nameOf(target.cache, this.#versionOf(target.member), keys[i] as string), what, began, row.id)
+      }
+      return rows.map(row => row?.id)
+    })
+  }
+
+  async #load(key: string): Promise<Row> {
+    const row = this.#newRow()
+    this.loads++
+    if (STEADY_KEYS.includes(key)) this.steadyLoads++
+    this.fresh.exists(row.id)
+    this.#t.world.note(`load ${row.id} of ${key}`)
+    await this.#t.sleep(this.#random.float() * LOAD_MS_MAX)
+    return row
+  }
+
+  // ── changes ──
+
+  async #changeAmidReads(target: Target): Promise<void> {
+    const readEverywhere = (): void => {
+      for (const member of this.callers) this.#read({ ...target, member })
+    }
+    const times = this.#pick([1, 1, 2])
+    for (let i = 0; i < times && this.callers.has(target.member); i++) {
+      await this.#change(target)
+      readEverywhere()
+    }
+  }
+
+  #change(target: Target): Promise<void> {
+    const kind = this.#pick(this.#knobs.changes)
+    if (kind === 'set' || kind === 'update') return this.#write(kind, target)
+    if (kind === 'refresh') return this.#refresh({ ...target, cache: 'loaded' })
+    const [cache, { key }] = [this.#cacheOf(target), target]
+    const soft = this.#knobs.soft && kind !== 'delete' && this.#pick([true, false])
+    const isForAll = (kind === 'clear' || kind === 'tag') && this.#pick([true, false])
+    const drop = {
+      delete: () => cache.delete(key),
+      invalidate: () => cache.invalidate(key, { soft }),
+      tag: () => cache.invalidateTag(isForAll ? TAG_OF_ALL : key, { soft }),
+      clear: () => cache.clear({ prefix: isForAll ? 'k' : key, soft })
+    }[kind]
+    const names = (isForAll ? KEYS : [key]).flatMap(each => [1, 2].map(version => nameOf(target.cache, version, each)))
+    return this.#call(`${soft ? 'soft ' : ''}${kind}${isForAll ? ' of all' : ''}`, 'write', target, async what => {
+      const { order } = this.fresh.now()
+      await drop()
+      this.fresh.changed(names, what, order)
+    })
+  }
+
+  /** In a cache with a loader, a write drops the key in the other version (T8). */
+  #write(kind: 'set' | 'update', target: Target): Promise<void> {
+    const [cache, { key, member }] = [this.#cacheOf(target), target]
+    const versions = target.cache === 'loaded' ? [1, 2] : [this.#versionOf(member)]
+    const names = versions.map(version => nameOf(target.cache, version, key))
+    return this.#call(kind, kind === 'set' ? 'write' : 'other', target, async what => {
+      const [row, { order }] = [this.#newRow(), this.fresh.now()]
+      await (kind === 'set' ? cache.set(key, row) : cache.update(key, () => row))
+      this.fresh.exists(row.id)
+      this.fresh.changed(names, what, order)
+      return row.id
+    })
+  }
+
+  /** A refresh may join a running load. So it outdates only what was there before that load. */
+  #refresh(target: Target): Promise<void> {
+    return this.#call('refresh', 'other', target, async what => {
+      const { order } = this.fresh.now()
+      const { id } = await (this.#cacheOf(target) as unknown as LoadingCache<Row>).refresh(target.key)
+      const name = nameOf(target.cache, this.#versionOf(target.member), target.key)
+      this.fresh.changed([name], what, Math.min(order, this.fresh.exists(id)))
+      return id
+    })
+  }
+
+  // ── all calls ──
+
+  /** Never rejects. It keeps the first violation, which would be lost in a call that nobody awaits. */
+  async #call(method: string, kind: EndedCall['kind'], target: Target, work: (what: string) => Promise<unknown>) {
+    const { member, cache, key } = target
+    const what = `${method} ${cache}/${key} by member ${member}`
+    const [process, beganMs] = [mesh(this.#t, member), this.#t.now]
+    this.count++
+    this.open.set(process, (this.open.get(process) ?? 0) + 1)
+    let error: Error | undefined
+    const result = await work(what).catch((thrown: Error) => {
+      error = thrown
+    })
+    this.open.set(process, (this.open.get(process) as number) - 1)
+    this.#t.world.note(`${what} from ${beganMs.toFixed(3)}: ${error ?? result}`)
+    try {
+      if (error !== undefined && !isMeshError(error)) throw error
+      this.#judge({ what, member, cache, kind, beganMs, error })
+    } catch (violation) {
+      this.violation ??= violation as Error
+    }
+  }
+
+  #newRow(): Row {
+    return { id: ++this.#lastId, padding: this.#knobs.large ? this.#pick(PADDINGS) : '' }
+  }
+
+  #versionOf(member: number): number {
+    return this.#knobs.versions ? 1 + (member % 2) : 1
+  }
+
+  #cacheOf({ member, cache }: Omit<Target, 'key'>): Cache<Row> {
+    return mesh(this.#t, member).cache<Row>(cache)
+  }
+
+  #pickCache(): CacheName {
+    return this.#pick(['plain', 'loaded'])
+  }
+
+  #pick<const T>(list: readonly T[]): T {
+    return list[this.#random.integer(list.length)] as T
+  }
+}
+
+function nameOf(cache: CacheName, version: number, key: string): string {
+  return `${cache}@${version}/${key}`
+}

@@ -1,0 +1,256 @@
+/**
+ * Short histories that provoke stale reads (PROTOCOL N1 to N4). `lease-calls.ts` makes the calls, and
+ * `checkers/fresh-reads.ts` judges each read. A history has at most one fault:
+ *
+ * - None. No read is stale, no call fails, no write waits for a lease, and near copies answer many reads.
+ * - A member without keys fails. The same holds, also for its own reads. If it is frozen, writes wait for one lease, once.
+ * - Keys move, or a member with keys fails. A read may lag by one lease. No read with a loader fails, and a frozen primary
+ *   causes no load of a key that has a backup.
+ */
+import type { Random } from '../../lib/base/ports/runtime.ts'
+import { type Cluster, cluster, type MemberOptions } from '../../lib/testing.ts'
+import { mesh, times } from '../support/scenario.ts'
+import { LEASE_MS, Violation } from './checkers/checker.ts'
+import { type CallKnobs, CHANGES, type EndedCall, LeaseCalls } from './lease-calls.ts'
+import { type History, played, type Run } from './run.ts'
+
+/** `suspend`: the machine sleeps, so only the wall clock shows the pause. */
+const HOLDER_FAULTS = ['freeze holder', 'suspend holder', 'crash holder', 'deploy holder'] as const
+const PRIMARY_FAULTS = ['freeze primary', 'crash primary', 'deploy primary', 'lose link'] as const
+type Fault = 'none' | (typeof HOLDER_FAULTS)[number] | (typeof PRIMARY_FAULTS)[number]
+
+/** A member is more patient with the others in its first 5 s, and would ask no backup. */
+const FORM_MS = 6_000
+const PAUSE_MS_MAX = 40
+/** A write that waits for no lease takes a few round trips. */
+const WRITE_MS_MAX = LEASE_MS / 4
+/** Of the reads that near copies and other members answer. The keys change far more often than in an application. */
+const NEAR_SHARE_MIN = 0.2
+
+export interface LeaseKnobs extends CallKnobs {
+  readonly fault: Fault
+  /** How long a member is frozen. After 3 s, the others declare it dead. */
+  readonly frozenMs: number
+  readonly dataMembers: number
+  /** Members of weight 0. */
+  readonly keyless: number
+  /** As with `thread: true`: the data members declare no cache and make no call. */
+  readonly threads: boolean
+  /** The share of the steps that change a key. */
+  readonly changeShare: number
+  readonly delayMsMax: number
+  /** The length of a turn in the event loops of half of the members. */
+  readonly turnMs: number
+  /** The share of broadcasts that are lost. */
+  readonly lostGossip: number
+  /** `nearMemory` has room for about eight copies, and the table of holders for as many keys. */
+  readonly tinyMemory: boolean
+  /** Once, nobody calls for about one lease. */
+  readonly lull: boolean
+}
+
+export function runLeases(seed: number, { knobs = {} }: { readonly knobs?: Partial<LeaseKnobs> } = {}): Promise<Run> {
+  return played(seed, new LeaseHistory(seed, knobs))
+}
+
+function chooseKnobs(random: Random, given: Partial<LeaseKnobs>): LeaseKnobs {
+  const pick = <const T>(list: readonly T[]): T => list[random.integer(list.length)] as T
+  const half = (): boolean => pick([true, false])
+  const { fault, threads } = {
+    fault: pick<Fault>(['none', 'none', pick(HOLDER_FAULTS), pick(PRIMARY_FAULTS)]),
+    threads: pick([true, false, false]),
+    ...given
+  }
+  // A backup takes over with what it has. So it must have each change, and not all kinds wait for it.
+  const needsBackups = fault === 'freeze primary' || fault === 'crash primary' || fault === 'lose link'
+  const changes = CHANGES.filter(kind => (half() || kind === 'set') && !(needsBackups && kind === 'refresh'))
+  return {
+    fault,
+    frozenMs: pick([300, 1_500, 2_500, 4_500]),
+    dataMembers: 2 + random.integer(3),
+    keyless: Math.max(random.integer(3), threads ? 2 : isOfHolder(fault) ? 1 : 0),
+    threads,
+    changes,
+    changeShare: pick([0.05, 0.1, 0.2]),
+    soft: half() && !needsBackups,
+    large: pick([true, false, false]),
+    versions: pick([true, false, false]),
+    values: pick(['copy', 'frozen']),
+    backupAcks: pick([0, 0, 1]) || needsBackups ? 1 : 0,
+    delayMsMax: pick([1, 4, 12]),
+    turnMs: pick([0, 0, 3, 15]),
+    lostGossip: pick([0, 0.3, 1]),
+    tinyMemory: pick([true, false, false, false]),
+    lull: half(),
+    ...given
+  }
+}
+
+function isOfHolder(fault: Fault): boolean {
+  return HOLDER_FAULTS.some(each => each === fault)
+}
+
+class LeaseHistory implements History {
+  readonly #t: Cluster
+  readonly #random: Random
+  readonly #knobs: LeaseKnobs
+  readonly #calls: LeaseCalls
+  readonly #members: number[]
+  /** The member that the fault hits. */
+  readonly #victim: number
+  #faultBeganMs = Number.POSITIVE_INFINITY
+  #faultEndedMs = Number.POSITIVE_INFINITY
+
+  constructor(seed: number, given: Partial<LeaseKnobs>) {
+    this.#random = cluster(1, { seed }).random.fork('leases')
+    this.#knobs = chooseKnobs(this.#random, given)
+    const { fault, dataMembers, keyless, tinyMemory, delayMsMax, lostGossip } = this.#knobs
+    this.#members = times(dataMembers + keyless, index => index)
+    this.#victim = isOfHolder(fault) ? dataMembers : this.#random.integer(dataMembers)
+    const options = (index: number): MemberOptions => ({
+      weight: index < dataMembers ? 1 : 0,
+      ...(tinyMemory && { nearMemory: '5kb' })
+    })
+    const faults = { delayMsMax, gossipLoss: lostGossip, gossipDuplication: 0.1, bytesPerSecond: 20_000_000 }
+    this.#t = cluster(this.#members.length, { seed, options, faults, newIds: true })
+    this.#calls = new LeaseCalls(this.#t, this.#knobs, call => this.#judge(call))
+  }
+
+  get summary(): History['summary'] {
+    const { steps, lastEvents } = this.#t.world
+    const [knobs, { count, loads }] = [JSON.stringify(this.#knobs), this.#calls]
+    return { traceHash: this.#t.traceHash, steps, lastEvents, calls: count, originCalls: loads, knobs }
+  }
+
+  async play(): Promise<void> {
+    const { fault, turnMs, lull } = this.#knobs
+    for (const index of this.#members.filter(each => this.#isApplication(each))) {
+      this.#calls.declareCaches(index)
+      this.#calls.callers.add(index)
+    }
+    await this.#t.run(FORM_MS)
+    await this.#t.until(this.#calls.warm())
+    for (const index of this.#members) if (this.#random.float() < 0.5) this.#t.slow(index, turnMs)
+    await this.#callFor(800)
+    if (lull) await this.#t.run(LEASE_MS * (0.7 + 0.5 * this.#random.float()))
+    await this.#callFor(fault === 'none' ? 2_000 : 400)
+    if (fault !== 'none') await this.#playFault(fault)
+    await this.#finishCalls()
+    if (fault === 'none') this.#expectNearReads()
+    if (fault !== 'crash primary' && this.#calls.steadyLoads > 0)
+      throw new Violation('a stored key is not loaded', `${this.#calls.steadyLoads} loads of keys that never changed`)
+  }
+
+  #isApplication(index: number): boolean {
+    return !this.#knobs.threads || index >= this.#knobs.dataMembers
+  }
+
+  /** Most pauses are shorter than a round trip. */
+  async #callFor(ms: number): Promise<void> {
+    for (const untilMs = this.#t.now + ms; this.#t.now < untilMs; ) {
+      this.#calls.step(this.#knobs.changeShare)
+      await this.#run(this.#random.float() ** 3 * PAUSE_MS_MAX)
+    }
+  }
+
+  async #run(ms: number): Promise<void> {
+    await this.#t.run(ms)
+    if (this.#calls.violation !== undefined) throw this.#calls.violation
+  }
+
+  async #finishCalls(): Promise<void> {
+    const live = this.#members.filter(index => this.#t.isAlive(index)).map(index => mesh(this.#t, index))
+    for (const untilMs = this.#t.now + 10_000; live.some(member => this.#calls.open.get(member)); await this.#run(50))
+      if (this.#t.now > untilMs) throw new Violation('everything settles', 'a call has not come back')
+  }
+
+  // ── faults ──
+
+  async #playFault(fault: Exclude<Fault, 'none'>): Promise<void> {
+    const mayLag = !isOfHolder(fault)
+    if (mayLag) this.#calls.fresh.faultBegan()
+    this.#faultBeganMs = this.#t.now
+    if (fault === 'lose link') this.#loseLink()
+    else if (fault.startsWith('crash')) this.#crash()
+    else if (fault.startsWith('deploy')) await this.#deploy()
+    else await this.#freeze(fault === 'suspend holder')
+    this.#faultEndedMs = this.#t.now
+    await this.#callFor(mayLag ? 1_000 : WRITE_MS_MAX)
+    if (!mayLag) return
+    this.#calls.fresh.faultEnded()
+    await this.#callFor(LEASE_MS + 300)
+  }
+
+  #loseLink(): void {
+    const others = this.#members.filter(index => index !== this.#victim)
+    this.#t.disconnect(this.#victim, others[this.#random.integer(others.length)] as number)
+  }
+
+  #crash(): void {
+    this.#calls.callers.delete(this.#victim)
+    this.#t.crash(this.#victim)
+  }
+
+  async #deploy(): Promise<void> {
+    const [t, victim] = [this.#t, this.#victim]
+    this.#calls.callers.delete(victim)
+    await this.#callUntil(mesh(t, victim).leave())
+    t.restart(victim)
+    if (this.#isApplication(victim)) this.#calls.declareCaches(victim)
+    await this.#callUntil(mesh(t, victim).ready())
+    if (this.#isApplication(victim)) this.#calls.callers.add(victim)
+  }
+
+  async #callUntil(work: Promise<unknown>): Promise<void> {
+    let isOver = false
+    const over = this.#t.world.nowMs + 10_000
+    const ended = work.finally(() => {
+      isOver = true
+    })
+    while (!isOver && this.#t.now < over) await this.#callFor(50)
+    await this.#t.until(ended)
+  }
+
+  /** The member reads as soon as it wakes, before it has seen any message or timer. */
+  async #freeze(withClocks: boolean): Promise<void> {
+    const [t, victim, beganMs] = [this.#t, this.#victim, this.#t.now]
+    const wasCaller = this.#calls.callers.delete(victim)
+    t.pause(victim, { withClocks })
+    await this.#callFor(this.#knobs.frozenMs)
+    if (withClocks) t.jumpClock(victim, t.now - beganMs)
+    t.resume(victim)
+    if (!wasCaller) return
+    this.#calls.callers.add(victim)
+    this.#calls.readAll(victim)
+  }
+
+  // ── checks besides freshness ──
+
+  #judge({ what, member, cache, kind, beganMs, error }: EndedCall): void {
+    const { fault } = this.#knobs
+    const endedMs = this.#t.now
+    const isAfterFault = endedMs >= this.#faultBeganMs
+    if (isAfterFault && member === this.#victim && beganMs <= this.#faultEndedMs) return
+    const mayFail = isAfterFault && !isOfHolder(fault)
+    if (error !== undefined && (!mayFail || (kind === 'read' && cache === 'loaded')))
+      throw new Violation('no call fails', `${what}, begun at ${beganMs}, got ${error.message}`)
+    if (kind !== 'write' || (mayFail && fault !== 'deploy primary')) return
+    const isFrozen = isAfterFault && (fault === 'freeze holder' || fault === 'suspend holder')
+    const waitsUntilMs = isFrozen ? Math.max(beganMs, this.#faultBeganMs + LEASE_MS) : beganMs
+    if (endedMs > waitsUntilMs + WRITE_MS_MAX)
+      throw new Violation(
+        isFrozen ? 'a frozen holder delays writes once' : 'no write waits for a lease',
+        `${what} took from ${beganMs} to ${endedMs}`
+      )
+  }
+
+  /** Without copies, no read would be stale either. */
+  #expectNearReads(): void {
+    const stats = [...this.#calls.callers].map(index => mesh(this.#t, index).stats())
+    const near = stats.reduce((sum, { readsNearTotal }) => sum + readsNearTotal, 0)
+    const remote = stats.reduce((sum, { readsPrimaryTotal }) => sum + readsPrimaryTotal, 0)
+    if (process.env.SHARE) console.log('share', (near / (near + remote)).toFixed(2), this.#knobs.tinyMemory, this.#knobs.changeShare)
+    if (!this.#knobs.tinyMemory && near < NEAR_SHARE_MIN * (near + remote))
+      throw new Violation('copies answer reads', `near copies answered ${near} reads, and other members ${remote}`)
+  }
+}
