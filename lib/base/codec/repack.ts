@@ -6,13 +6,13 @@
  * msgpackr compiles a reader each.
  */
 import { Packr, RESET_BUFFER_MODE } from 'msgpackr'
+import { codeUnitAt } from '../strings.ts'
 import { isPlainFormat } from './values.ts'
 
 /** Shapes stay for the life of the process, so these limits bound their memory. Further shapes are written in full. */
 const SHAPES_MAX = 1_024
 const PROPERTIES_MAX = 128
-/** Any other name is probably data, such as an id, and would give each object a shape of its own. */
-const FIELD_NAME = /^[A-Za-z_$@][\w$-]{0,31}$/
+const NAME_UNITS_MAX = 32
 /** The first bytes of MessagePack for maps and arrays: the short forms, and those with a length. */
 const CONTAINERS = { shortFrom: 0x80, shortTo: 0x9f, longFrom: 0xdc, longTo: 0xdf } as const
 
@@ -50,8 +50,14 @@ function hasFixedShapes(value: unknown): boolean {
   if (Array.isArray(value)) return value.every(hasFixedShapes)
   let properties = 0
   for (const name in value) {
-    const isField = ++properties <= PROPERTIES_MAX && FIELD_NAME.test(name) && name !== '__proto__'
-    if (!isField || !hasFixedShapes((value as Record<string, unknown>)[name])) return false
+    if (++properties > PROPERTIES_MAX || !isFieldName(name)) return false
+    if (!hasFixedShapes((value as Record<string, unknown>)[name])) return false
   }
   return true
+}
+
+/** A long name, or one that begins with a digit, is probably an id. It would give each object a shape of its own. */
+function isFieldName(name: string): boolean {
+  const first = codeUnitAt(name, 0)
+  return name.length <= NAME_UNITS_MAX && !(first >= 0x30 && first <= 0x39) && name !== '__proto__'
 }
