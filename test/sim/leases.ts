@@ -21,11 +21,14 @@ type Fault = 'none' | (typeof HOLDER_FAULTS)[number] | (typeof PRIMARY_FAULTS)[n
 
 /** A member is more patient with the others in its first 5 s, and would ask no backup. */
 const FORM_MS = 6_000
+const WAIT_MS_MAX = 10_000
 const PAUSE_MS_MAX = 40
+/** A fault lasts for seconds. Fewer calls keep its history cheap. */
+const FAULT_PAUSE_MS_MAX = 250
 /** A write that waits for no lease takes a few round trips. */
 const WRITE_MS_MAX = LEASE_MS / 4
 /** Of the reads that near copies and other members answer. The keys change far more often than in an application. */
-const NEAR_SHARE_MIN = 0.2
+const NEAR_SHARE_MIN = 0.25
 
 export interface LeaseKnobs extends CallKnobs {
   readonly fault: Fault
@@ -131,9 +134,9 @@ class LeaseHistory implements History {
     await this.#t.run(FORM_MS)
     await this.#t.until(this.#calls.warm())
     for (const index of this.#members) if (this.#random.float() < 0.5) this.#t.slow(index, turnMs)
-    await this.#callFor(800)
+    await this.#callFor(300)
     if (lull) await this.#t.run(LEASE_MS * (0.7 + 0.5 * this.#random.float()))
-    await this.#callFor(fault === 'none' ? 2_000 : 400)
+    await this.#callFor(fault === 'none' ? 700 : 100)
     if (fault !== 'none') await this.#playFault(fault)
     await this.#finishCalls()
     if (fault === 'none') this.#expectNearReads()
@@ -149,7 +152,8 @@ class LeaseHistory implements History {
   async #callFor(ms: number): Promise<void> {
     for (const untilMs = this.#t.now + ms; this.#t.now < untilMs; ) {
       this.#calls.step(this.#knobs.changeShare)
-      await this.#run(this.#random.float() ** 3 * PAUSE_MS_MAX)
+      const isLateInFault = this.#t.now > this.#faultBeganMs + 100
+      await this.#run(this.#random.float() ** 3 * (isLateInFault ? FAULT_PAUSE_MS_MAX : PAUSE_MS_MAX))
     }
   }
 
@@ -160,7 +164,7 @@ class LeaseHistory implements History {
 
   async #finishCalls(): Promise<void> {
     const live = this.#members.filter(index => this.#t.isAlive(index)).map(index => mesh(this.#t, index))
-    for (const untilMs = this.#t.now + 10_000; live.some(member => this.#calls.open.get(member)); await this.#run(50))
+    for (const untilMs = this.#t.now + WAIT_MS_MAX; live.some(member => this.#calls.open.get(member)); await this.#run(50))
       if (this.#t.now > untilMs) throw new Violation('everything settles', 'a call has not come back')
   }
 
@@ -203,11 +207,11 @@ class LeaseHistory implements History {
 
   async #callUntil(work: Promise<unknown>): Promise<void> {
     let isOver = false
-    const over = this.#t.world.nowMs + 10_000
+    const untilMs = this.#t.now + WAIT_MS_MAX
     const ended = work.finally(() => {
       isOver = true
     })
-    while (!isOver && this.#t.now < over) await this.#callFor(50)
+    while (!isOver && this.#t.now < untilMs) await this.#callFor(50)
     await this.#t.until(ended)
   }
 
@@ -249,7 +253,6 @@ class LeaseHistory implements History {
     const stats = [...this.#calls.callers].map(index => mesh(this.#t, index).stats())
     const near = stats.reduce((sum, { readsNearTotal }) => sum + readsNearTotal, 0)
     const remote = stats.reduce((sum, { readsPrimaryTotal }) => sum + readsPrimaryTotal, 0)
-    if (process.env.SHARE) console.log('share', (near / (near + remote)).toFixed(2), this.#knobs.tinyMemory, this.#knobs.changeShare)
     if (!this.#knobs.tinyMemory && near < NEAR_SHARE_MIN * (near + remote))
       throw new Violation('copies answer reads', `near copies answered ${near} reads, and other members ${remote}`)
   }

@@ -1,0 +1,69 @@
+import { describe, expect, it } from 'vitest'
+import { HolderWaits } from '../../lib/cache/near-cache/holder-waits.ts'
+import { NearCache } from '../../lib/cache/near-cache/near-cache.ts'
+import { NearCaches } from '../../lib/cache/near-cache/near-caches.ts'
+import { Topology } from '../../lib/cluster/topology/topology.ts'
+import { plant } from '../support/plant.ts'
+import { withSeeds } from '../support/seeds.ts'
+import { type LeaseKnobs, runLeases } from './leases.ts'
+import { expectFound, expectFoundIn } from './planted.ts'
+
+const STALE = /^reads are fresh/
+
+withSeeds('no read is stale, wherever it is answered', { from: 1, count: 20 }, async seed => {
+  expect((await runLeases(seed)).violation, `replay: npm run sim -- --leases --seed ${seed}`).toBeUndefined()
+})
+
+function expectFoundWith(knobs: Partial<LeaseKnobs>, promise: RegExp): Promise<void> {
+  return expectFoundIn(seed => runLeases(seed, { knobs: { fault: 'none', tinyMemory: false, ...knobs } }), promise)
+}
+
+describe('random leases find', { tags: ['long'] }, () => {
+  it('a write that does not wait for the holders', async () => {
+    plant(HolderWaits.prototype, 'begin', (_, onEnd) => onEnd())
+    await expectFoundWith({}, STALE)
+  })
+
+  // Only the wall clock shows this pause.
+  it('a lease that outlives the sleep of its machine', async () => {
+    plant(Topology.prototype, 'isCertain', () => true)
+    await expectFoundWith({ fault: 'suspend holder', frozenMs: 4_500 }, STALE)
+  })
+
+  it('a lease that its holder uses for longer than the primary waits', async () => {
+    const { granted } = NearCaches.prototype
+    plant(NearCaches.prototype, 'granted', function (this: NearCaches, read, key, value) {
+      granted.call(this, { ...read, readLease: { ...read.readLease, ms: 60_000 } }, key, value)
+    })
+    plant(Topology.prototype, 'isCertain', () => true)
+    await expectFoundWith({ fault: 'freeze holder', frozenMs: 2_500 }, STALE)
+  })
+
+  it('a reply that is kept although an invalidation has overtaken it', async () => {
+    plant(NearCaches.prototype, 'isOvertaken', () => false)
+    await expectFoundWith({ large: true, changeShare: 0.2 }, STALE)
+  })
+
+  it('a writer that keeps its own copy', async () => {
+    plant(NearCaches.prototype, 'written', () => {})
+    await expectFoundWith({}, STALE)
+  })
+
+  it('a write that waits for a holder that has exited', async () => {
+    plant(Topology.prototype, 'hasExited', () => false)
+    await expectFoundWith({ fault: 'crash holder' }, /^no write waits for a lease/)
+  })
+
+  it('a member that keeps no copies', async () => {
+    plant(NearCache.prototype, 'keep', () => undefined)
+    await expectFoundWith({}, /^copies answer reads/)
+  })
+})
+
+describe('the checkers find', { tags: ['long'] }, () => {
+  it('a near copy that ignores the changes of other members', async () => {
+    plant(NearCache.prototype, 'invalidate', () => false)
+    plant(NearCache.prototype, 'replace', () => true)
+    await expectFound(/^no stale read/, { near: true, sets: true })
+  })
+})
