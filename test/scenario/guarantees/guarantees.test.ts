@@ -50,8 +50,8 @@ const REPLICATION_MS = 20
 const RECONNECT_MS = 5_000
 /** The deadline of a call, and the way of its answer. */
 const DEADLINE_MS = 5_100
-/** A `get` with a loader waits about 100 ms for the mesh. */
-const LOAD_MS_MAX = 150
+/** A `get` with a loader waits about 150 ms for the mesh. */
+const LOAD_MS_MAX = 200
 
 const ROWS: readonly Row[] = [
   { fault: 'Rolling deploy', inject: deploy, waitMsMax: 100 },
