@@ -8,6 +8,8 @@ import { ackedWritesSurvive } from './checkers/acked-writes.ts'
 import type { Checker, ClientCall, MeshHistory, OriginCall, StoredKey } from './checkers/checker.ts'
 import { copyingEnds } from './checkers/copying-ends.ts'
 import { deletesStay } from './checkers/deletes.ts'
+import { FreshReads } from './checkers/fresh-reads.ts'
+import { noStaleReads } from './checkers/freshness.ts'
 import { joinsAndLeavesLoseNothing } from './checkers/joins-and-leaves.ts'
 import { loadCheckers } from './checkers/loads.ts'
 import { membershipIsCorrect } from './checkers/membership.ts'
@@ -255,6 +257,53 @@ describe('the checker of deletes', () => {
     mesh.at(20_000)
     readAtEnd(checker, { cache: 'loaded', value: 2 })
     expect(() => readAtEnd(checker, { cache: 'loaded', value: 1 })).toThrow(/^deletes stay deleted/)
+  })
+})
+
+describe('the checker of stale reads', () => {
+  it('allows a near copy of another member to lag for one lease after keys have moved', () => {
+    const mesh = new FakeMesh()
+    const checker = noStaleReads(mesh.history, { backups: 0, loss: false })
+    mesh.at(5_000).loseMember()
+    for (const wrote of [1, 2]) endCall(mesh.at(5_100 + 100 * wrote), checker, { kind: 'set', cache: 'plain', wrote })
+    const read = (atMs: number, member: number, isNear: boolean) => (): void =>
+      endCall(mesh.at(atMs), checker, { kind: 'get', cache: 'plain', value: 1, member, isNear })
+    expect(read(6_000, 1, true)).not.toThrow()
+    expect(read(6_000, 1, false)).toThrow(/^no stale read/)
+    expect(read(6_000, 0, true)).toThrow(/^no stale read/)
+    expect(read(7_100, 1, true)).toThrow(/^no stale read/)
+  })
+})
+
+describe('the checker of fresh reads', () => {
+  /** Value 1 is outdated by a change that resolves at 1,000 ms. */
+  function afterChange() {
+    const clock = { ms: 1_000 }
+    const fresh = new FreshReads(() => clock.ms)
+    fresh.exists(1)
+    const [{ order }, during] = [fresh.now(), fresh.now()]
+    fresh.changed(['k'], 'a delete', order)
+    const readAt = (ms: number, value = 1) => {
+      clock.ms = ms
+      return () => fresh.read('k', 'a get', fresh.now(), value)
+    }
+    return { fresh, during, readAt }
+  }
+
+  it('objects in the very millisecond of the change, unless the read began first or the value is new', () => {
+    const { fresh, during, readAt } = afterChange()
+    expect(readAt(1_000)).toThrow(/^reads are fresh/)
+    expect(readAt(1_000, 2)).not.toThrow()
+    expect(() => fresh.read('k', 'a get', during, 1)).not.toThrow()
+  })
+
+  it('allows a lag of one lease during a fault, and none a lease after it', () => {
+    const { fresh, readAt } = afterChange()
+    fresh.faultBegan()
+    expect(readAt(3_000)).not.toThrow()
+    expect(readAt(3_001)).toThrow(/^a copy lags by one lease at most/)
+    fresh.faultEnded()
+    expect(readAt(5_001)).toThrow(/^reads are fresh/)
   })
 })
 

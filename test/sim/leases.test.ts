@@ -1,4 +1,5 @@
 import { describe, expect, it } from 'vitest'
+import { Backups } from '../../lib/cache/client/failover.ts'
 import { HolderWaits } from '../../lib/cache/near-cache/holder-waits.ts'
 import { NearCache } from '../../lib/cache/near-cache/near-cache.ts'
 import { NearCaches } from '../../lib/cache/near-cache/near-caches.ts'
@@ -47,6 +48,14 @@ describe('random leases find', { tags: ['long'] }, () => {
   it('a writer that keeps its own copy', async () => {
     plant(NearCaches.prototype, 'written', () => {})
     await expectFoundWith({}, STALE)
+  })
+
+  it('a backup that answers for a primary that is merely slow', async () => {
+    const { hedge } = Backups.prototype
+    plant(Backups.prototype, 'hedge', function (this: Backups, read, slow, _, onValue) {
+      return hedge.call(this, read, slow, 'silent', onValue)
+    })
+    await expectFoundWith({ backupAcks: 0, turnMs: 30, large: true, changeShare: 0.2, changes: ['set'] }, STALE)
   })
 
   it('a write that waits for a holder that has exited', async () => {
