@@ -64,9 +64,11 @@ function chooseKnobs(random: Random, given: Partial<LeaseKnobs>): LeaseKnobs {
     threads: pick([true, false, false]),
     ...given
   }
-  // A backup takes over with what it has. So it must have each change, and not all kinds wait for it.
+  // A backup takes over with what it has. So it must have each change, and a soft clear does not wait for it.
   const needsBackups = fault === 'freeze primary' || fault === 'crash primary' || fault === 'lose link'
-  const changes = CHANGES.filter(kind => (half() || kind === 'set') && !(needsBackups && kind === 'refresh'))
+  // A refresh is a load, and its result is not stored if the key moves meanwhile (F1).
+  const keysStay = fault === 'none' || isOfHolder(fault)
+  const changes = CHANGES.filter(kind => (half() || kind === 'set') && (keysStay || kind !== 'refresh'))
   return {
     fault,
     frozenMs: pick([300, 1_500, 2_500, 4_500]),
