@@ -76,9 +76,9 @@ describe('the checkers find', { tags: ['long'] }, () => {
     const { handle } = WriteHandler.prototype
     const { isSyncing, whenReady } = Partitions.prototype
     let isRenewal = false
-    plant(WriteHandler.prototype, 'handle', function (this: WriteHandler, signed, respond) {
+    plant(WriteHandler.prototype, 'handle', function (this: WriteHandler, peer, signed, respond) {
       isRenewal = signed.change.type === 'touch' || signed.change.type === 'remove'
-      handle.call(this, signed, respond)
+      handle.call(this, peer, signed, respond)
       isRenewal = false
     })
     plant(Partitions.prototype, 'isSyncing', function (this: Partitions, partition) {
