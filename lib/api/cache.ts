@@ -36,8 +36,8 @@ export interface Cache<V, K extends Key = string> {
    */
   get(key: K, options?: GetOptions): Promise<V | undefined>
   /**
-   * Returns a near entry at once, or an own key's value that needs no refresh. Undefined does not mean that there is no
-   * value.
+   * Returns the value at once if this process has it, as a near copy or as the primary, and it needs no refresh. Undefined
+   * does not mean that there is no value.
    *
    * @example products.peek('lamp')
    */
@@ -90,7 +90,7 @@ export interface Cache<V, K extends Key = string> {
     options?: EntryOptions & GetOptions
   ): Promise<(V | Extract<R, undefined>)[]>
   /**
-   * Replaces the value and its TTL. Returns the version of the new value.
+   * Replaces the value and its TTL. Returns the version of the new value, once no near copy can return the old one.
    *
    * @example await carts.set('ada', ['lamp'], { ttl: '1d' })
    */
@@ -296,7 +296,7 @@ export interface CacheEvents<K extends Key = string> {
   loadError: { readonly key: K; readonly error: MeshError }
   /**
    * `key`: a key was deleted, or emptied because nobody knows what the origin has. This member is its primary, or had a
-   * near entry. `tag`: a tag was invalidated. `clear`: the cache was cleared, or a prefix of it.
+   * near copy. `tag`: a tag was invalidated. `clear`: the cache was cleared, or a prefix of it.
    */
   invalidate: { readonly key: K } | { readonly tag: string } | { readonly clear: true }
   /**
@@ -304,7 +304,10 @@ export interface CacheEvents<K extends Key = string> {
    * expired value, so its event may be late. A write may prevent it. Moves may lose or repeat it.
    */
   evict: { readonly key: K; readonly reason: 'size' | 'ttl' }
-  /** A key of this member is read so often that its readers may keep it near for a moment. */
+  /**
+   * Other members read a key of this one at least 100 times a second, and far more often than the rest. Reads of their near
+   * copies count too.
+   */
   hot: { readonly key: K; readonly perSecond: number }
   /** The progress of a `warm` call on this object, up to ten times a second and at its end. */
   warm: WarmResult & { readonly done: boolean }

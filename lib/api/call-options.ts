@@ -32,8 +32,8 @@ export interface GetOptions extends CallOptions {
   /** False never returns a stale value, even if the cache allows it. Default true. */
   allowStale?: boolean | undefined
   /**
-   * 'near': an entry of the near cache in this process is enough. 'primary': the primary of the key is asked, or a backup
-   * if the primary does not answer. Default 'near'.
+   * 'near': a near copy in this process may answer. 'primary': the primary of the key is asked, or a backup if the primary
+   * does not answer. That matters only while keys move or a member fails, when a copy can lag. Default 'near'.
    */
   from?: ReadFrom | undefined
 }

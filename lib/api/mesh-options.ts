@@ -203,7 +203,8 @@ export const MESH_OPTIONS = {
   }),
   /**
    * How long one call to another member may take. Loads and copies may take longer. A read or a write is sent again if
-   * the member answers nothing for so long, and has two and a half times as long. Default '2s'.
+   * the member answers nothing for so long, and has two and a half times as long. A value below 2 s also shortens the read
+   * leases of near copies. Default '2s'.
    */
   timeout: option('2s' as Duration, (given, what) => ({ timeoutMs: timerMs(given, what) })),
   /** Gets warnings. Default `process.emitWarning`, which also gets those for which the logger throws. False drops them. */

@@ -15,7 +15,6 @@ const TABLES: Readonly<Record<string, () => string[]>> = {
   'options of a mesh': () => optionRows('api/mesh-options.ts', 'MESH_OPTIONS'),
   'options of a cache': () => optionRows('api/cache-options.ts', 'CACHE_OPTIONS'),
   'options of a counter': () => optionRows('api/cache-options.ts', 'COUNTER_OPTIONS'),
-  'options of near': () => optionRows('api/cache-options.ts', 'NEAR_OPTIONS'),
   'options of breaker': () => optionRows('api/cache-options.ts', 'BREAKER_OPTIONS'),
   'options of keyFilter': () => optionRows('api/cache-options.ts', 'KEY_FILTER_OPTIONS'),
   'options of writeBehind': () => optionRows('api/cache-options.ts', 'WRITE_BEHIND_OPTIONS'),

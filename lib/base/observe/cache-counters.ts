@@ -18,7 +18,7 @@ export type LoadResultName = (typeof LOAD_RESULTS)[number]
 export interface CacheStats {
   /**
    * Reads of this process, by the source of the answer.
-   * - `near`: the near cache of this process.
+   * - `near`: a copy in this process.
    * - `local`: this process, as primary of the key.
    * - `primary`, `backup`: another member.
    * - `stale`: a value past its TTL, as the options of the cache allow.

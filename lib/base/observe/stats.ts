@@ -11,7 +11,7 @@ export class Stats {
   slowHolderWaitsTotal = 0
   /** Reads answered with a value past its TTL, because the load took longer than softTimeout. */
   softTimeoutsTotal = 0
-  /** Reads that were also sent to a backup, because the primary of the key was slow to answer. */
+  /** Reads that were also sent to a backup, because the primary of the key fell silent, or was slow in a cache with current backups. */
   readsHedgedTotal = 0
   /** Reads that were sent to a backup instead of the primary of the key, which was unreachable or silent. */
   failoversTotal = 0
@@ -121,7 +121,7 @@ export interface CallTotals {
   readonly readsLocalTotal: number
   /** Reads answered by another member, as primary of the key, from its store. */
   readonly readsPrimaryTotal: number
-  /** Reads answered from the near cache of this process. */
+  /** Reads answered from a near copy in this process. */
   readonly readsNearTotal: number
   /** Reads answered by a backup, because the primary of the key was unreachable, silent or slow. */
   readonly readsBackupTotal: number

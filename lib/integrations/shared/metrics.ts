@@ -90,6 +90,11 @@ export const METRICS: readonly Metric[] = [
     'Rises steadily: processes stop for long, and others ask the database for their keys. Give them more CPU.'
   ),
   ofMember(
+    'slowHolderWaitsTotal',
+    'Writes and clears that waited more than 25 ms for a member with a near copy.',
+    'Rises steadily: a process that reads these keys is blocked or overloaded, and delays their writes. Compare `cachemesh_event_loop_delay_seconds`, or give the cache `near: false`.'
+  ),
+  ofMember(
     'fallbacksTotal',
     'Failed or late calls whose caller went on without the mesh.',
     'Rises for more than a minute: rate limits may count for each process alone. `CACHEMESH_FALLBACK` in the logs says what is affected, and why.'

@@ -5,7 +5,7 @@ import { bytesText, byId, countText, element, keyText, rateText, setText, shareT
 const EVENTS_MAX = 60
 
 const SOURCES = {
-  near: 'a copy at hand',
+  near: 'its own copy',
   local: 'its own keys',
   primary: 'another member',
   backup: 'a backup instead',
