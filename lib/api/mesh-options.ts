@@ -60,6 +60,8 @@ const ANNOUNCED_MAX = 16
 const MIN_MEMBERS_MAX = 1_024
 const SECRET_BYTES_MIN = 32
 const DEFAULT_MEMORY_BYTES_MAX = 256 * 1024 ** 2
+/** Near copies lie in the V8 heap, which must have room for the application too. */
+const DEFAULT_NEAR_BYTES_MAX = 128 * 1024 ** 2
 /** A smaller number without a unit is meant as megabytes. The member would keep next to nothing, and nobody would notice. */
 const PLAIN_MEMORY_MIN = 10_000
 /** Longer than the detection of a dead member and the drift of clocks take together. */
@@ -135,10 +137,13 @@ export const MESH_OPTIONS = {
   })),
   /**
    * The most that the near copies of all caches take in this process, in addition to `memory`. To remember who has copies
-   * of its own keys, a member uses up to half as much again. Default a third of `memory`.
+   * of its own keys, a member uses up to half as much again. Default a third of `memory`, and at most 128 MB.
    */
   nearMemory: option(undefined as Bytes | undefined, (given, what, { checked }) => ({
-    nearMemoryBytes: given === undefined ? Math.floor((checked.memoryBytes as number) / 3) : memoryBytes(given, what)
+    nearMemoryBytes:
+      given === undefined
+        ? Math.min(DEFAULT_NEAR_BYTES_MAX, Math.floor((checked.memoryBytes as number) / 3))
+        : memoryBytes(given, what)
   })),
   /** The share of keys in proportion to other members. A member of weight 0 has none. Default 1. */
   weight: option(undefined as number | undefined, (given, what, { checked }) => ({

@@ -4,6 +4,9 @@
  * `values.ts` writes the property names into each object, because peers must not depend on a common table. A near copy
  * never leaves its process. So it can refer to a table of the object shapes that this process has seen, for which
  * msgpackr compiles a reader each.
+ *
+ * The result is a string of one byte for each character. A Buffer of its own would take 300 bytes more, and be slower to
+ * collect.
  */
 import { Packr, RESET_BUFFER_MODE } from 'msgpackr'
 import { codeUnitAt } from '../strings.ts'
@@ -17,6 +20,8 @@ const NAME_UNITS_MAX = 32
 const CONTAINERS = { shortFrom: 0x80, shortTo: 0x9f, longFrom: 0xdc, longTo: 0xdf } as const
 
 const packr = new Packr({ structures: [], maxSharedStructures: SHAPES_MAX, useToJSON: false })
+/** A plain value has no bytes, so nothing that is decoded refers to this memory. */
+const scratch = Buffer.alloc(64 * 1024)
 
 /** True for an object or an array that has only the types of JSON. Other values would gain nothing. */
 export function mayRepack(bytes: Uint8Array): boolean {
@@ -25,24 +30,16 @@ export function mayRepack(bytes: Uint8Array): boolean {
   return isPlainFormat(bytes) && ((first >= shortFrom && first <= shortTo) || (first >= longFrom && first <= longTo))
 }
 
-/** A copy in memory of its own, because a part of Node's pool would keep all of it alive. msgpackr prefers a Buffer. */
-export function copyForRepack(bytes: Uint8Array): Uint8Array {
-  const copy = Buffer.allocUnsafeSlow(bytes.length)
-  copy.set(bytes)
-  return copy
-}
-
-/** Overwrites the encoded `value` in `bytes`. Returns its new length for `decodeRepacked`, or 0 if the bytes stay. */
-export function repack(bytes: Uint8Array, value: unknown): number {
-  if (!mayRepack(bytes) || !hasFixedShapes(value)) return 0
+/** `value` is what `bytes` decode to. Undefined if it does not suit this encoding. */
+export function repack(bytes: Uint8Array, value: unknown): string | undefined {
+  if (!mayRepack(bytes) || !hasFixedShapes(value)) return undefined
   const packed = packr.pack(value, RESET_BUFFER_MODE)
-  if (packed.length > bytes.length) return 0
-  bytes.set(packed)
-  return packed.length
+  return packed.length > bytes.length ? undefined : packed.toString('latin1')
 }
 
-export function decodeRepacked(bytes: Uint8Array, length: number): unknown {
-  return packr.unpack(bytes, length)
+export function decodeRepacked(packed: string): unknown {
+  if (packed.length > scratch.length) return packr.unpack(Buffer.from(packed, 'latin1'))
+  return packr.unpack(scratch, scratch.write(packed, 'latin1'))
 }
 
 function hasFixedShapes(value: unknown): boolean {

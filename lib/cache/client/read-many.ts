@@ -60,8 +60,8 @@ export class ValueBudget {
     return this.#bytesMax === Number.POSITIVE_INFINITY ? SINGLE_READS_MAX : LARGE_READS_MAX
   }
 
-  take(bytes: Uint8Array): boolean {
-    this.#bytes += bytes.length
+  take(bytes: number): boolean {
+    this.#bytes += bytes
     return !this.isOver
   }
 
@@ -343,7 +343,7 @@ function taken(
   stored: Stored | NearEntry
 ): KeyState {
   if (needsBytes === false) return { value: !stored.negative }
-  if (!budget.take(stored.bytes)) return 'absent'
+  if (!budget.take('owner' in stored ? stored.byteLength : stored.bytes.length)) return 'absent'
   try {
     const value = decodeAnswer(definition, keys[index] as Key, stored)
     budget.takeItemsOf(value)

@@ -12,7 +12,6 @@
 
 import { callerBegan, callersEnded, whenAborted } from '../../base/async.ts'
 import type { Key } from '../../base/codec/keys.ts'
-import { decodeRepacked, repack } from '../../base/codec/repack.ts'
 import { freeze, Undecodable } from '../../base/codec/values.ts'
 import { MeshError } from '../../base/errors.ts'
 import { release } from '../../base/memory.ts'
@@ -71,6 +70,11 @@ export class Reads {
     counters.reads.local++
     sessionVersions.seen(found.partition, found.backups, found.stamp)
     return found
+  }
+
+  /** The primary may have sent this value unasked. No backup may return an older one from now on (PROTOCOL Q6). */
+  noteSeen({ backups }: CacheDefinition, { partition, stamp }: NearEntry): void {
+    this.#deps.sessionVersions.seen(partition, backups, stamp)
   }
 
   /** `keepsCopy`: this member wants a near copy of the value. */
@@ -203,7 +207,9 @@ export class CacheReads {
 
   /** The near entry of a key, if `from` allows one. */
   nearEntry(definition: CacheDefinition, encodedKey: string, from: From): NearEntry | undefined {
-    return from === 'primary' ? undefined : this.#nearOf(definition)?.entryOf(encodedKey)
+    const entry = from === 'primary' ? undefined : this.#nearOf(definition)?.entryOf(encodedKey)
+    if (entry !== undefined) this.#reads.noteSeen(definition, entry)
+    return entry
   }
 
   /** Like `Reads.readHere`. The value comes from a near entry if that is faster to decode. */
@@ -247,23 +253,10 @@ export class CacheReads {
  */
 export function decodeAnswer(definition: CacheDefinition, key: Key, answer: Stored | NearEntry | undefined): unknown {
   if (answer === undefined) return undefined
-  if ('isShared' in answer) return decodeEntry(definition, key, answer)
-  const value = decode(definition, key, answer)
+  const decode = (bytes: Uint8Array) => definition.codec.decode(bytes, { cache: definition.name, key: String(key) })
+  if ('owner' in answer) return answer.isShared ? answer.value : answer.owner.decode(answer, decode)
+  const value = decode(answer.bytes)
   if (isRetained(answer)) release(answer.bytes)
   if (definition.isFrozen) freeze(value)
   return value
-}
-
-/** The first read of an entry prepares it for the next ones. */
-function decodeEntry(definition: CacheDefinition, key: Key, entry: NearEntry): unknown {
-  if (entry.isShared) return entry.value
-  const { bytes, repackedLength } = entry
-  const value = repackedLength ? decodeRepacked(bytes, repackedLength) : decode(definition, key, entry)
-  if (!definition.isFrozen) entry.repackedLength ??= repack(bytes, value)
-  else if (freeze(value)) entry.owner.share(entry, value)
-  return value
-}
-
-function decode({ codec, name }: CacheDefinition, key: Key, { bytes }: Stored): unknown {
-  return codec.decode(bytes, { cache: name, key: String(key) })
 }

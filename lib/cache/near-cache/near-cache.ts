@@ -8,9 +8,10 @@
  */
 
 import type { LRUCache } from 'lru-cache'
-import { recordName } from '../../base/bytes.ts'
-import { copyForRepack, mayRepack } from '../../base/codec/repack.ts'
+import { NO_BYTES } from '../../base/bytes.ts'
+import { decodeRepacked, mayRepack, repack } from '../../base/codec/repack.ts'
 import { NO_TAGS } from '../../base/codec/tags.ts'
+import { freeze } from '../../base/codec/values.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
@@ -19,7 +20,7 @@ import type { Store } from '../../store/store.ts'
 import type { Counted, ReadReports } from './read-reports.ts'
 
 /** The memory of an entry besides the characters of its key, its tags and its value. */
-const OVERHEAD_BYTES = 520
+const OVERHEAD_BYTES = 560
 /** About what V8 needs for a part of a value, without its characters and its own parts. */
 const HEAP_BYTES = { scalar: 8, text: 24, object: 56 } as const
 /** A copy that was not read since so many changes is dropped instead of replaced. */
@@ -28,6 +29,8 @@ const UNREAD_CHANGES_MAX = 2
 const BALANCE_MAX = 256
 /** While copies do not pay, one in so many values is still kept. Their reads show when that has changed. */
 const PROBE_EVERY = 16
+/** A move in the order of eviction costs as much as the lookup, so only one in so many reads of an entry makes one. */
+const MOVE_EVERY = 16
 
 /** A read lease as its holder sees it. All copies from one primary share it, so they end together. */
 export interface HeldLease {
@@ -39,6 +42,8 @@ export interface HeldLease {
 /** The `untilMs` of a lease that is never renewed. */
 export const ENDED = Number.NEGATIVE_INFINITY
 const NO_LEASE: HeldLease = { id: 0, untilMs: ENDED }
+/** For the entries of own keys. It never runs. */
+const OWN: HeldLease = { id: 0, untilMs: 0 }
 
 /** A stored value, as far as a near entry needs it. */
 export interface FetchedValue {
@@ -52,7 +57,11 @@ export interface FetchedValue {
 export interface NearEntry extends FetchedValue, Counted {
   readonly from: 'near'
   readonly stale: false
-  readonly owner: Pick<NearCache, 'share'>
+  readonly owner: Pick<NearCache, 'decode' | 'evicted'>
+  readonly partition: number
+  /** Empty once the value is `repacked`. */
+  bytes: Uint8Array
+  readonly byteLength: number
   /** An invalidated entry has `NO_LEASE`. It stays, because a large `Map` is slow if one key comes and goes. */
   lease: HeldLease
   /** By the mesh clock. */
@@ -61,27 +70,30 @@ export interface NearEntry extends FetchedValue, Counted {
   tombstonesChecked: number
   /** The changes of its key since a copy of it was last read. */
   unreadChanges: number
-  /** The result of `repack`. Undefined until the value is first decoded. */
-  repackedLength: number | undefined
+  /** The value in the encoding of `repack.ts`. Null if that does not suit it, and undefined until its first read. */
+  repacked: string | null | undefined
   /** The value is decoded and frozen, and all callers share it. Otherwise each caller decodes its own. */
   isShared: boolean
   value: unknown
 }
 
 export interface NearCacheDeps extends Pick<Context, 'clock' | 'meshClock' | 'topology' | 'tombstoneTtlMs'> {
-  /** The entries of all caches, by `recordName`. */
-  readonly entries: LRUCache<string, NearEntry>
+  /** The entries of all caches, in the order of their eviction. */
+  readonly budget: LRUCache<NearEntry, true>
   readonly reports: Pick<ReadReports, 'count'>
   readonly store: Pick<Store, 'tombstoneOver'>
   /** Counts the range and tag tombstones of this member. */
   readonly tombstones: { readonly added: number }
 }
 
+export type PlacedKey = Pick<StoredRecord, 'key' | 'partition'>
 export type NearDefinition = Pick<CacheDefinition, 'namespace' | 'counters' | 'refreshAhead' | 'isFrozen'>
 
 export class NearCache {
   readonly #definition: NearDefinition
   readonly #deps: NearCacheDeps
+  /** By encoded key. */
+  readonly #entries = new Map<string, NearEntry>()
   /** The reads that entries have served, less the changes that they have cost. */
   #balance = BALANCE_MAX
   #passedOver = 0
@@ -95,13 +107,18 @@ export class NearCache {
 
   /** An entry that may answer a read now. */
   entryOf(key: string): NearEntry | undefined {
-    const { entries, tombstones, reports } = this.#deps
-    const entry = entries.get(recordName(this.#definition.namespace, key))
-    if (entry === undefined || entry.lease === NO_LEASE || !this.#isCurrent(entry)) return undefined
+    const { tombstones, reports } = this.#deps
+    const entry = this.#entries.get(key)
+    if (entry === undefined || entry.lease.untilMs <= 0 || !this.#isCurrent(entry)) return undefined
     if (entry.tombstonesChecked !== tombstones.added && this.#dropIfCovered(entry)) return undefined
     reports.count(entry)
     this.#definition.counters.reads.near++
-    this.#earn()
+    return this.#used(entry)
+  }
+
+  #used(entry: NearEntry): NearEntry {
+    if (this.#balance < BALANCE_MAX) this.#balance++
+    if (entry.reads % MOVE_EVERY === 1) this.#deps.budget.get(entry)
     return entry
   }
 
@@ -131,14 +148,26 @@ export class NearCache {
   entryFor(record: StoredRecord): NearEntry | undefined {
     const { key, bytes, negative, stamp, expiresAtMs } = record
     if (!this.#definition.isFrozen && !mayRepack(bytes)) return undefined
-    const known = this.#peek(key)
-    if (known?.stamp === stamp && known.primary === undefined) {
-      this.#earn()
-      return known
+    const known = this.#entries.get(key)
+    if (known?.stamp === stamp && known.lease === OWN) {
+      known.reads++
+      return this.#used(known)
     }
     if (known !== undefined) this.#spend()
     if (!this.wantsNext()) return undefined
-    return this.#add(key, { bytes, negative, stamp, expiresAtMs, tags: NO_TAGS }, undefined, NO_LEASE)
+    return this.#add(record, { bytes, negative, stamp, expiresAtMs, tags: NO_TAGS }, undefined, OWN)
+  }
+
+  /** The value of an entry for one caller. The first read prepares the entry for the next ones. */
+  decode(entry: NearEntry, decodeBytes: (bytes: Uint8Array) => unknown): unknown {
+    const value = typeof entry.repacked === 'string' ? decodeRepacked(entry.repacked) : decodeBytes(entry.bytes)
+    if (this.#definition.isFrozen) {
+      if (freeze(value)) this.#share(entry, value)
+    } else if (entry.repacked === undefined) {
+      entry.repacked = repack(entry.bytes, value) ?? null
+      if (entry.repacked !== null) entry.bytes = NO_BYTES
+    }
+    return value
   }
 
   // ── new entries ──
@@ -148,21 +177,22 @@ export class NearCache {
     return this.#balance > 0 || ++this.#passedOver % PROBE_EVERY === 0
   }
 
-  #earn(): void {
-    if (this.#balance < BALANCE_MAX) this.#balance++
-  }
-
   #spend(): void {
     if (this.#balance > -BALANCE_MAX) this.#balance--
   }
 
-  keep(key: string, value: FetchedValue, primary: PeerId, lease: HeldLease): NearEntry | undefined {
-    return this.#isCovered(key, value) ? undefined : this.#add(key, value, primary, lease)
+  keep(key: PlacedKey, value: FetchedValue, primary: PeerId, lease: HeldLease): NearEntry | undefined {
+    return this.#isCovered(key.key, value) ? undefined : this.#add(key, value, primary, lease)
   }
 
-  #add(key: string, value: FetchedValue, primary: PeerId | undefined, lease: HeldLease): NearEntry | undefined {
+  #add(
+    { key, partition }: PlacedKey,
+    value: FetchedValue,
+    primary: PeerId | undefined,
+    lease: HeldLease
+  ): NearEntry | undefined {
     const size = bytesOf(key, value)
-    if (size > this.#deps.entries.maxEntrySize) return undefined
+    if (size > this.#deps.budget.maxEntrySize) return undefined
     const { stamp, negative, expiresAtMs, tags } = value
     const entry: NearEntry = {
       lease,
@@ -172,12 +202,14 @@ export class NearCache {
       reads: 0,
       isShared: false,
       value: undefined,
-      repackedLength: undefined,
+      repacked: undefined,
       // Copies, because the frame or the store uses this memory again.
-      bytes: copyForRepack(value.bytes),
+      bytes: new Uint8Array(value.bytes),
       tags: tags.length === 0 ? NO_TAGS : new Uint8Array(tags),
+      byteLength: value.bytes.length,
       namespace: this.#definition.namespace,
       key,
+      partition,
       negative,
       stamp,
       expiresAtMs,
@@ -187,8 +219,16 @@ export class NearCache {
       from: 'near',
       owner: this
     }
-    this.#deps.entries.set(recordName(entry.namespace, key), entry, { size })
+    const old = this.#entries.get(key)
+    this.#entries.set(key, entry)
+    if (old !== undefined) this.#deps.budget.delete(old)
+    this.#deps.budget.set(entry, true, { size })
     return entry
+  }
+
+  /** The budget has no room for this entry any more. */
+  evicted(entry: NearEntry): void {
+    this.#entries.delete(entry.key)
   }
 
   #untilMs(expiresAtMs: number): number {
@@ -201,27 +241,25 @@ export class NearCache {
   }
 
   /** Later callers get this frozen value. It takes several times the memory of its bytes, so the entry counts anew. */
-  share(entry: NearEntry, value: unknown): void {
-    const { entries } = this.#deps
+  #share(entry: NearEntry, value: unknown): void {
+    const { budget } = this.#deps
     const size = bytesOf(entry.key, entry) + heapBytesOf(value)
-    if (size > entries.maxEntrySize || this.#peek(entry.key) !== entry) return
-    const name = recordName(entry.namespace, entry.key)
+    if (size > budget.maxEntrySize || !budget.delete(entry)) return
     entry.isShared = true
     entry.value = value
-    entries.delete(name)
-    entries.set(name, entry, { size })
+    budget.set(entry, true, { size })
   }
 
   // ── changes ──
 
   /** The primary has sent a new value. Returns whether this member has a copy of it now. */
   replace(key: string, value: FetchedValue, primary: PeerId): boolean {
-    const old = this.#peek(key)
+    const old = this.#entries.get(key)
     const lease = old?.lease ?? NO_LEASE
     this.invalidate(key)
     if (old?.primary !== primary || lease.untilMs === ENDED || old.stamp > value.stamp) return false
     const unreadChanges = old.reads === 0 ? old.unreadChanges + 1 : 0
-    const entry = unreadChanges < UNREAD_CHANGES_MAX ? this.keep(key, value, primary, lease) : undefined
+    const entry = unreadChanges < UNREAD_CHANGES_MAX ? this.keep(old, value, primary, lease) : undefined
     if (entry !== undefined) entry.unreadChanges = unreadChanges
     return entry !== undefined
   }
@@ -234,19 +272,13 @@ export class NearCache {
 
   /** Ends the copy of a key, unless it has `keptStamp`. Returns whether it did. */
   drop(key: string, keptStamp?: number): boolean {
-    const entry = this.#peek(key)
+    const entry = this.#entries.get(key)
     if (entry === undefined || entry.lease.untilMs === ENDED || entry.stamp === keptStamp) return false
     entry.lease = NO_LEASE
     return true
   }
-
-  #peek(key: string): NearEntry | undefined {
-    const { entries } = this.#deps
-    return entries.size === 0 ? undefined : entries.peek(recordName(this.#definition.namespace, key))
-  }
 }
 
-/** The key is kept twice: alone, and in the name of its entry. */
 function bytesOf(key: string, { bytes, tags }: FetchedValue): number {
   return bytes.length + tags.length + 2 * key.length + OVERHEAD_BYTES
 }

@@ -29,7 +29,8 @@ import {
   type HeldLease,
   NearCache,
   type NearDefinition,
-  type NearEntry
+  type NearEntry,
+  type PlacedKey
 } from './near-cache.ts'
 import { ReadReports } from './read-reports.ts'
 
@@ -56,12 +57,10 @@ export interface GrantedRead {
   readonly beganMs: number
 }
 
-type PlacedKey = RecordKey & { readonly partition: number }
-
 export class NearCaches {
   readonly #deps: NearCachesDeps
   readonly #caches = new Map<string, NearCache>()
-  readonly #entries: LRUCache<string, NearEntry>
+  readonly #budget: LRUCache<NearEntry, true>
   readonly #leases = new Map<PeerId, HeldLease>()
   readonly #reports: ReadReports
   readonly #tombstones = { added: 0 }
@@ -73,7 +72,11 @@ export class NearCaches {
   constructor(deps: NearCachesDeps) {
     this.#deps = deps
     const maxSize = Math.max(1, Math.floor(deps.bytesMax))
-    this.#entries = new LRUCache({ maxSize, maxEntrySize: Math.ceil(maxSize * ENTRY_SHARE_MAX) })
+    this.#budget = new LRUCache({
+      maxSize,
+      maxEntrySize: Math.ceil(maxSize * ENTRY_SHARE_MAX),
+      dispose: (_, entry, reason) => reason === 'evict' && entry.owner.evicted(entry)
+    })
     this.#reports = new ReadReports(deps)
     deps.catalog.declared.on(definition => this.#declare(definition))
     deps.store.tombstoneAdded.on(tombstone => this.#cleared(tombstone))
@@ -85,7 +88,7 @@ export class NearCaches {
 
   #declare(definition: NearDefinition & Pick<CacheDefinition, 'near'>): void {
     if (!definition.near || this.#caches.has(definition.namespace)) return
-    const shared = { entries: this.#entries, reports: this.#reports, tombstones: this.#tombstones }
+    const shared = { budget: this.#budget, reports: this.#reports, tombstones: this.#tombstones }
     this.#caches.set(definition.namespace, new NearCache(definition, { ...this.#deps, ...shared }))
   }
 
@@ -94,11 +97,11 @@ export class NearCaches {
   }
 
   get size(): number {
-    return this.#entries.size
+    return this.#budget.size
   }
 
   get bytes(): number {
-    return this.#entries.calculatedSize
+    return this.#budget.calculatedSize
   }
 
   /** This member uses no copies from now on. So no write has to wait for it once it has said goodbye. */
@@ -113,12 +116,12 @@ export class NearCaches {
   // ── leases ──
 
   /** A primary has answered a read, and lets this member keep the value. That renews all copies from there. */
-  granted({ primary, readLease, beganMs }: GrantedRead, key: PlacedKey, value: FetchedValue): void {
+  granted({ primary, readLease, beganMs }: GrantedRead, key: RecordKey & PlacedKey, value: FetchedValue): void {
     if (this.#isStopped) return
     this.#unsubscribe ??= this.#deps.broadcasts.listen(invalidations => this.#heard(invalidations))
     const lease = this.#leaseOf(primary, readLease.id)
     lease.untilMs = Math.max(lease.untilMs, beganMs + readLease.ms * LEASE_SHARE)
-    if (!this.isOvertaken(key.partition, beganMs)) this.#caches.get(key.namespace)?.keep(key.key, value, primary, lease)
+    if (!this.isOvertaken(key.partition, beganMs)) this.#caches.get(key.namespace)?.keep(key, value, primary, lease)
   }
 
   /** A key of the partition has changed since a read began, so the answer may be outdated. */
@@ -139,7 +142,6 @@ export class NearCaches {
   dropAll(): void {
     for (const primary of this.#leases.keys()) this.#endLease(primary)
     this.#changedAtMs.fill(this.#deps.clock.monotonic())
-    this.#entries.clear()
   }
 
   /** The entries stay until they are replaced or pushed out. To search for them would block the process. */
