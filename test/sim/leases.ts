@@ -166,7 +166,11 @@ class LeaseHistory implements History {
 
   async #finishCalls(): Promise<void> {
     const live = this.#members.filter(index => this.#t.isAlive(index)).map(index => mesh(this.#t, index))
-    for (const untilMs = this.#t.now + WAIT_MS_MAX; live.some(member => this.#calls.open.get(member)); await this.#run(50))
+    for (
+      const untilMs = this.#t.now + WAIT_MS_MAX;
+      live.some(member => this.#calls.open.get(member));
+      await this.#run(50)
+    )
       if (this.#t.now > untilMs) throw new Violation('everything settles', 'a call has not come back')
   }
 

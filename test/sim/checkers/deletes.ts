@@ -65,10 +65,7 @@ export function deletesStay(history: MeshHistory, { longSplits, loss }: Pick<Kno
       else if (isDelete(call)) {
         const deletion = { ...call, acked: confirmedBackups(call, history) }
         deletes.set(name, [...(deletes.get(name) ?? []).slice(1 - DELETES_KEPT), deletion])
-      } else if (
-        call.kind === 'get' &&
-        history.stableSinceMs() + IN_SYNC_AFTER_MS * (loss ? 2 : 1) < call.beganMs
-      )
+      } else if (call.kind === 'get' && history.stableSinceMs() + IN_SYNC_AFTER_MS * (loss ? 2 : 1) < call.beganMs)
         judge(call, call.beganMs)
     },
     settled: ({ finalReads }) => {
