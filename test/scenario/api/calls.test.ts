@@ -225,7 +225,7 @@ describe('a call with a signal', () => {
   })
 
   it('rejects with the reason of an aborted signal even if the near cache has the value', async () => {
-    const t = await withProducts(2, 633, { near: {} })
+    const t = await withProducts(2, 633)
     const [cache, key, signal] = [products(t, 0), keyOf(t, 1), AbortSignal.abort('enough')]
     await t.until(cache.set(key, 1))
     await t.run('50ms')

@@ -66,14 +66,14 @@ it('has and hasMany leave the value at its primary', async () => {
   expect(await bytesSentBy(t, ask)).toBeLessThan(1_000)
 })
 
-it.each([{}, { near: {} }])('get has the value beside and after many calls of has, with %j', async options => {
-  const t = await withProducts(2, 1, options)
+it('get has the value beside and after a call of has', async () => {
+  const t = await withProducts(2, 1)
   const [cache, key] = [products(t, 0), keyOf(t, 1)]
   await t.until(cache.set(key, PAGE))
   expect(await t.until(Promise.all([cache.has(key), cache.get(key)]))).toEqual([true, PAGE])
   await t.until(cache.set(key, PAGE))
-  for (let i = 0; i < 5_000 && cache.stats().reads.near === 0; i++) await t.until(cache.has(key))
-  expect(await t.until(cache.getEntry(key))).toMatchObject({ value: PAGE, from: 'near' })
+  await t.until(cache.has(key))
+  expect(await t.until(cache.getEntry(key))).toMatchObject({ value: PAGE, from: 'primary' })
 })
 
 it('the next call finds a large value that getOrSet has returned', async () => {

@@ -206,7 +206,7 @@ describe('a value that a process cannot decode', () => {
   const codec = { encode: (text: string) => Buffer.from(text), decode: (bytes: Uint8Array) => `${Buffer.from(bytes)}` }
 
   /** Member 0 lacks the codec, like an older release or the command line. */
-  async function mixed(seed: number, near: false | { maxEntries: number }) {
+  async function mixed(seed: number, near: boolean) {
     const [loads, warnings] = [[] as string[], [] as string[]]
     const load = (key: string, { previous }: LoadContext): string => {
       loads.push(key)
@@ -251,19 +251,16 @@ describe('a value that a process cannot decode', () => {
     expect((await errorOf(t, read)).message).toContain('within the 1000 ms')
   })
 
-  it.each([false, { maxEntries: 10 }] as const)(
-    'stays for the others, and costs a load in 2 s, with near: %j',
-    async near => {
-      const { t, cache, loads } = await mixed(421, near)
-      const key = keyOf(t, 0)
-      await t.until(products(t, 0).set(key, 'foreign'))
-      for (let i = 0; i < 30; i++) {
-        expect(await t.until(Promise.all([products(t, 0).get(key), cache.get(key)]))).toEqual(['foreign', 'row'])
-        await t.run('100ms')
-      }
-      expect(loads).toHaveLength(2)
+  it.each([false, true])('stays for the others, and costs a load in 2 s, with near: %j', async near => {
+    const { t, cache, loads } = await mixed(421, near)
+    const key = keyOf(t, 0)
+    await t.until(products(t, 0).set(key, 'foreign'))
+    for (let i = 0; i < 30; i++) {
+      expect(await t.until(Promise.all([products(t, 0).get(key), cache.get(key)]))).toEqual(['foreign', 'row'])
+      await t.run('100ms')
     }
-  )
+    expect(loads).toHaveLength(2)
+  })
 })
 
 describe('a loader that finds nothing', () => {

@@ -1,4 +1,9 @@
+/**
+ * A read also goes to a backup if its primary is late. A backup may lack a write that has resolved, so that takes 100 ms
+ * of silence, unless the writes of the cache wait for the backups.
+ */
 import { describe, expect, it } from 'vitest'
+import type { Cache } from '../../../lib/api/cache.ts'
 import type { Mesh } from '../../../lib/api/mesh.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { copy, keysHeldBy, storesOf, withoutStreams } from '../../support/copied.ts'
@@ -6,7 +11,9 @@ import { formed, mesh, products, times, watch } from '../../support/scenario.ts'
 
 withoutStreams()
 
-const declare = (member: Mesh): unknown => member.cache('products', { ttl: '1h', backups: 1, near: false })
+const OPTIONS = { ttl: '1h', backups: 1, near: false } as const
+const declare = (member: Mesh): unknown => member.cache('products', OPTIONS)
+const declareWithAcks = (member: Mesh): unknown => member.cache('products', { ...OPTIONS, backupAcks: 1 })
 
 /**
  * Member 0 is primary of `keys`, and the backups in `withValues` have the values too. Member 2 reads. It already knows
@@ -28,16 +35,65 @@ async function meshWithBackup(
   return { t, stores, keys, cache }
 }
 
+describe('a primary that is busy for 50 ms', () => {
+  it.each<[string, (cache: Cache<string>, key: string) => Promise<unknown>]>([
+    ['get', (cache, key) => cache.get(key)],
+    ['getMany', async (cache, key) => (await cache.getMany([key]))[0]]
+  ])('answers %s itself, because its backup may lack the last write', async (_, read) => {
+    const { t, keys, cache } = await meshWithBackup(406, 1)
+    await t.until(products(t, 0).set(keys[0] as string, 'v2'))
+    t.pause(0)
+    const reads = [1, 2].map(by => read(products(t, by), keys[0] as string))
+    await t.run(50)
+    t.resume(0)
+    expect(await t.until(Promise.all(reads))).toEqual(['v2', 'v2'])
+    expect(cache.stats().reads.backup).toBe(0)
+  })
+})
+
+describe('a frozen primary', () => {
+  it('is replaced by the backup after 100 ms', async () => {
+    const { t, keys, cache } = await meshWithBackup(407, 1)
+    t.pause(0)
+    const read = watch(t, cache.getEntry(keys[0] as string))
+    await t.run(95)
+    expect(read.state).toBe('pending')
+    await t.run(25)
+    expect(read.value).toMatchObject({ value: 'v1', from: 'backup' })
+  })
+
+  it('fails no read with a loader, and causes no load of a key that has a backup', async () => {
+    const loaded: string[] = []
+    const load = (key: string): string => `row ${loaded.push(key)}`
+    const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', load })
+    const { t, keys, cache } = await meshWithBackup(408, 20, [1], start)
+    const missing = keysHeldBy(t, 21, 0, 1)[20] as string
+    // By then the mesh is no longer new, and a read has the least patience.
+    await t.run('30s')
+    t.pause(0)
+    const [first, ...others] = keys
+    expect(await t.until(Promise.all([cache.get(first as string), cache.get(missing)]), 300)).toEqual(['v1', 'row 1'])
+    for (const key of others)
+      expect(
+        await t.until(
+          t.sleep(200).then(() => cache.get(key)),
+          500
+        )
+      ).toBe('v1')
+    expect(loaded).toEqual([missing])
+  })
+})
+
 describe('a slow read', () => {
-  it('also goes to a backup, and the first value is the answer', async () => {
-    const { t, keys, cache } = await meshWithBackup(401, 1)
+  it('soon goes to a backup too if writes wait for that, and the first value is the answer', async () => {
+    const { t, keys, cache } = await meshWithBackup(401, 1, [1], declareWithAcks)
     t.pause(0)
     const beganMs = t.now
     const read = watch(t, cache.getEntry(keys[0] as string))
-    await t.run(30)
+    await t.run(50)
     expect(read.value).toMatchObject({ value: 'v1', from: 'backup' })
     // The backup is not asked at once, because the primary is usually fast enough.
-    expect(read.atMs - beganMs).toBeGreaterThanOrEqual(4)
+    expect(read.atMs - beganMs).toBeGreaterThanOrEqual(20)
     expect(mesh(t, 2).stats()).toMatchObject({
       readsHedgedTotal: 1,
       readsBackupTotal: 1,
@@ -75,8 +131,7 @@ describe('a slow read', () => {
     let t: Cluster | undefined
     const start = (member: Mesh): unknown =>
       member.cache('products', {
-        ttl: '1h',
-        backups: 1,
+        ...OPTIONS,
         load: () => (t as Cluster).sleep('300ms').then(() => 'loaded')
       })
     const scenario = await meshWithBackup(403, 1, [1], start)
@@ -87,10 +142,10 @@ describe('a slow read', () => {
   })
 
   it('is hedged within a budget, until the primary counts as silent', async () => {
-    const { t, keys } = await meshWithBackup(404, 300)
+    const { t, keys } = await meshWithBackup(404, 300, [1], declareWithAcks)
     t.pause(0)
     const reads = keys.map(key => watch(t, products<string>(t, 2).get(key)))
-    await t.run(30)
+    await t.run(50)
     // The budget had its maximum of 100 hedges, so these 300 reads add none to it.
     expect(mesh(t, 2).stats().readsHedgedTotal).toBe(100)
     expect(reads.filter(({ value }) => value === 'v1')).toHaveLength(100)

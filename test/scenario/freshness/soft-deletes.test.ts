@@ -136,7 +136,7 @@ describe('a soft delete', () => {
   })
 
   it('invalidates near entries, and the stale value does not become one', async () => {
-    const { t, origin, get, cache, softDelete, key } = await startMesh(1109, { near: {}, staleIfError: '10m' })
+    const { t, origin, get, cache, softDelete, key } = await startMesh(1109, { staleIfError: '10m' })
     for (let i = 0; i < 3; i++) {
       await get(key)
       await t.run(20)

@@ -114,7 +114,7 @@ describe('invalidateTag', () => {
   })
 
   it('invalidates near entries in all data members before it resolves', async () => {
-    const t = await withProducts(3, 9405, { near: {}, backups: 0 })
+    const t = await withProducts(3, 9405, { backups: 0 })
     await t.until(products(t, 1).set('k', 1, { tags: ['red'] }))
     for (const by of [0, 1, 2])
       for (let i = 0; i < 3; i++) await t.until(products(t, by).get('k')).then(() => t.run(20))

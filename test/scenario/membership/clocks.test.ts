@@ -34,7 +34,7 @@ beforeEach(() => {
       let cancel = clock.after(ms, fire)
       return () => cancel()
     }
-    return { ...clock, monotonic, turnMs: monotonic, after }
+    return { ...clock, monotonic, after }
   })
 })
 

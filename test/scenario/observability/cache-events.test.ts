@@ -127,7 +127,7 @@ describe('the invalidate event', () => {
   })
 
   it('comes once in the primary and in each member with a near entry, the caller included', async () => {
-    const { t, key } = await startWithLoader(7106, { options: { near: {} } })
+    const { t, key } = await startWithLoader(7106)
     await keepNear(t, key, 1, 2)
     const events = collectEvents(t, 'invalidate')
     await t.until(products(t, 1).delete(key))
@@ -136,7 +136,7 @@ describe('the invalidate event', () => {
   })
 
   it('does not come when a write replaces the value of a near entry', async () => {
-    const { t, key } = await startWithLoader(7107, { options: { near: {} } })
+    const { t, key } = await startWithLoader(7107)
     await keepNear(t, key, 1)
     const events = collectEvents(t, 'invalidate')
     await t.until(products(t, 2).set(key, 'new'))
@@ -161,7 +161,7 @@ describe('the invalidate event', () => {
   })
 
   it('comes once in each member when the cache is cleared', async () => {
-    const { t, key } = await startWithLoader(7108, { options: { near: {} } })
+    const { t, key } = await startWithLoader(7108)
     await keepNear(t, key, 1)
     const events = collectEvents(t, 'invalidate')
     await t.until(products(t, 2).clear())

@@ -127,7 +127,7 @@ it('an invalidated value does not come back if a newcomer takes over right after
 })
 
 it('a near cache on the smaller side forgets values that the larger side has deleted', { tags: ['long'] }, async () => {
-  const t = await withProducts(5, 8304, { backups: 1, near: {} }, { options: { tombstoneTtl: '10s' } })
+  const t = await withProducts(5, 8304, { backups: 1 }, { options: { tombstoneTtl: '10s' } })
   const readAll = (): Promise<(string | undefined)[]> => t.until(Promise.all(KEYS.map(key => products(t, 4).get(key))))
   const readOften = async (times: number): Promise<void> => {
     for (let i = 0; i < times; i++) {

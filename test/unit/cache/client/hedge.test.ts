@@ -12,7 +12,7 @@ function hedgedTo(...replicas: string[]): string[] {
     budget: new HedgeBudget()
   }
   const read = { request: { definition: { backups: 1 } }, partition: 0, attemptMs: 100 }
-  new Backups(deps as unknown as BackupsDeps).hedge(read as never, 'a', 'slow', () => {})
+  new Backups(deps as unknown as BackupsDeps).hedge(read as never, 'a', 'silent', () => {})
   return asked
 }
 

@@ -55,7 +55,7 @@ async function readThree(end: Reply | CallFailed, loader?: ManyRequest['loader']
     ...{ loader, keepsNear: true },
     cacheReads: fake({
       nearEntry: () => undefined,
-      takeReads: () => [],
+      asking: () => false,
       read: async ({ key }) => void alone.push(Number(key))
     })
   }

@@ -9,11 +9,9 @@ beforeEach(() => {
   heavyHitters = new HeavyHitters(({ key }) => reported.push(key))
 })
 
-/** Reads a key so often in this window. Returns true if it is hot after the last read. */
-function read(key: string, times: number, { partition = partitionOf(key), bytes = 10 } = {}): boolean {
-  let isHot = false
-  for (let i = 0; i < times; i++) isHot = heavyHitters.count(partition, 'n', key, bytes, 1)
-  return isHot
+/** Reads a key so often in this window. */
+function read(key: string, times: number, { partition = partitionOf(key), bytes = 10 } = {}): void {
+  for (let i = 0; i < times; i++) heavyHitters.count(partition, 'n', key, bytes, 1)
 }
 
 const partitionOf = (key: string): number =>
@@ -31,8 +29,10 @@ function windows(count: number, reads: Record<string, number>): void {
 
 describe('a key', () => {
   it('becomes hot in the window in which it is read often enough, and is reported once', { tags: ['long'] }, () => {
-    expect(read('k', (HOT_PER_SECOND * WINDOW_MS) / 1_000)).toBe(false)
-    expect([read('k', 20), reported, heavyHitters.hot]).toEqual([true, ['k'], 1])
+    read('k', (HOT_PER_SECOND * WINDOW_MS) / 1_000)
+    expect(heavyHitters.hot).toBe(0)
+    read('k', 20)
+    expect([reported, heavyHitters.hot]).toEqual([['k'], 1])
     windows(5, { k: 60 })
     expect(reported).toEqual(['k'])
   })
@@ -61,7 +61,7 @@ describe('a key', () => {
     windows(10, { k: 30 })
     expect(heavyHitters.hot).toBe(1)
     windows(10, { k: 20 })
-    expect([heavyHitters.hot, read('k', 1)]).toEqual([0, false])
+    expect(heavyHitters.hot).toBe(0)
   })
 
   it('is counted apart from the same key of another cache, and from other keys of its partition', () => {

@@ -1,139 +1,126 @@
-/** Which answers are kept near. `scenario/freshness/near.test.ts` tells how entries expire and are invalidated. */
+/** The holder's side of races that a scenario can hardly arrange. `scenario/freshness/read-leases.test.ts` has the rest. */
 import { beforeEach, describe, expect, it, vi } from 'vitest'
-import { CacheCounters } from '../../../../lib/base/observe/cache-counters.ts'
-import { Stats } from '../../../../lib/base/observe/stats.ts'
-import { noPubSub } from '../../../../lib/base/ports/pubsub.ts'
+import { cacheDefinition } from '../../../../lib/api/cache-options.ts'
+import { NO_TAGS } from '../../../../lib/base/codec/tags.ts'
 import { Signal } from '../../../../lib/base/signal.ts'
-import type { FetchedValue } from '../../../../lib/cache/near-cache/near-cache.ts'
 import { NearCaches } from '../../../../lib/cache/near-cache/near-caches.ts'
+import type { CacheDefinition } from '../../../../lib/cluster/topology/cache-definition.ts'
+import type { RangeTombstone } from '../../../../lib/store/range-tombstones.ts'
 import type { StoredRecord } from '../../../../lib/store/record.ts'
 import { MeshClock } from '../../../../lib/store/version.ts'
 import { fake, fakeTopology } from '../../../support/fake-context.ts'
 import { ManualClock } from '../../cluster/rpc/manual-clock.ts'
 
+const definition = cacheDefinition('c', { ttl: '1h', values: 'frozen' })
+const { namespace } = definition
+const VALUE = { bytes: Uint8Array.of(1), negative: false, stamp: 10, expiresAtMs: 1e15, tags: NO_TAGS }
+const PARTITION = 1
+
 let clock: ManualClock
 let caches: NearCaches
-let primary: string
+let tombstoneAdded: Signal<RangeTombstone>
 const tombstoneOver = vi.fn()
 
 beforeEach(() => {
   clock = new ManualClock()
-  primary = 'a'
+  tombstoneAdded = new Signal()
   tombstoneOver.mockReset()
+  const declared = new Signal<CacheDefinition>()
   caches = new NearCaches({
-    ...{ self: 'me', mesh: 'm', clock, meshClock: new MeshClock(clock), pubsub: noPubSub, stats: new Stats() },
-    ...{ throttledLog: fake(), cacheEvents: fake({ isHeard: { invalidate: false } as never }) },
-    topology: fakeTopology({ self: 'me', partitionOf: (_, key) => key.length, primaryOf: () => primary }),
-    catalog: fake({ declared: new Signal() as never }),
-    store: fake({ tombstoneAdded: new Signal(), tombstoneOver })
+    ...{ clock, meshClock: new MeshClock(clock), bytesMax: 1e6, tombstoneTtlMs: 60_000 },
+    cacheEvents: fake({ isHeard: { invalidate: false } as never }),
+    topology: fakeTopology({ isCertain: () => true }),
+    catalog: fake({ declared }),
+    links: fake({ listen: () => {}, down: new Signal() }),
+    outbox: fake({ post: () => true }),
+    store: fake({ tombstoneAdded, tombstoneOver }),
+    broadcasts: { listen: () => () => {} }
   })
-  for (const isForHot of [true, false]) {
-    const near = { maxEntries: 100, maxBytes: 1e6, isForHot }
-    caches.declare({ refreshAhead: 0, namespace: isForHot ? 'hot' : 'all', near, counters: new CacheCounters() })
-  }
+  declared.emit(definition)
+  clock.pass(1)
 })
 
-const find = (key = 'sk', namespace = 'all') => caches.of(namespace)?.entryOf(key)
+const hasCopy = (key = 'k'): boolean => caches.of(namespace)?.entryOf(key) !== undefined
 
-function value(over: Partial<FetchedValue> = {}): FetchedValue {
-  const fresh = { expiresAtMs: Number.POSITIVE_INFINITY, stale: false, negative: false }
-  const origin = { stamp: 10, primary: 'a' }
-  return { ...fresh, ...origin, bytes: Uint8Array.of(1, 2, 3), tags: new Uint8Array(0), ...over }
-}
-
-/** Reads a key within some milliseconds, and runs `meanwhile` in between. Returns true if the answer is kept. */
-async function kept(over: Partial<FetchedValue> = {}, meanwhile: () => unknown = () => {}): Promise<boolean> {
+/** A read that takes 100 ms, and is answered with a lease of 2 s. */
+function read(key = 'k', { leaseId = 1, meanwhile = (): void => {} } = {}): void {
   const beganMs = clock.monotonic()
-  clock.pass(2)
-  await meanwhile()
-  caches.answered({ namespace: 'all', encodedKey: 'sk', key: 'k' }, value(over), beganMs, false)
-  clock.pass(1)
-  return find() !== undefined
+  clock.pass(50)
+  meanwhile()
+  clock.pass(50)
+  const granted = { primary: 'a', readLease: { id: leaseId, ms: 2_000 }, beganMs }
+  caches.granted(granted, { namespace, key, partition: PARTITION }, VALUE)
 }
-
-const change = (key: string) => () => caches.written('all', key)
 
 describe('the answer to a read', () => {
-  it.each([
-    ['comes from a member that is not the primary', { primary: undefined }],
-    ['comes from the primary before this one', { primary: 'b' }],
-    ['is stale', { stale: true }],
-    ['has expired', { expiresAtMs: 0 }]
-  ])('is not kept if it %s', async (_, over) => {
-    expect(await kept(over)).toBe(false)
+  it('is not kept if a key of its partition has changed meanwhile', () => {
+    const writeIn = (partition: number) => () => caches.written({ namespace, key: 'other' }, partition, false, 20)
+    read('k', { meanwhile: writeIn(PARTITION) })
+    expect(hasCopy()).toBe(false)
+    read('k', { meanwhile: writeIn(PARTITION + 1) })
+    expect(hasCopy()).toBe(true)
   })
 
-  it('is not kept if this member is primary by then', async () => {
-    expect(await kept({ primary: 'me' }, () => (primary = 'me'))).toBe(false)
+  it('is not kept if all copies were dropped meanwhile', () => {
+    read('k', { meanwhile: () => caches.dropAll() })
+    expect(hasCopy()).toBe(false)
   })
 
-  it('is not kept if a change in its partition may have overtaken it', async () => {
-    expect(await kept({}, change('sl'))).toBe(false)
-    expect(await kept({}, change('another partition'))).toBe(true)
-    const all = { kind: 'prefix', namespace: 'all', text: '', stamp: 20, atMs: 0 } as const
-    caches.of('all')?.takeReads('sk')
-    expect(await kept({}, () => caches.cleared(all))).toBe(false)
-    expect(await kept()).toBe(true)
-  })
-})
-
-describe('a near entry', () => {
-  it.each(['prefix', 'tag'] as const)(
-    'is compared once with each new tombstone of a %s, and is invalidated if it is covered',
-    async kind => {
-      await kept({ tags: Uint8Array.of(1, 97) })
-      const tombstone = { kind, namespace: 'all', text: 'x', stamp: 20, atMs: 0 }
-      tombstoneOver.mockClear()
-      caches.cleared(tombstone)
-      expect([find(), find()]).not.toContain(undefined)
-      expect(tombstoneOver).toHaveBeenCalledOnce()
-      tombstoneOver.mockReturnValue(tombstone)
-      caches.cleared(tombstone)
-      expect([find(), find()]).toEqual([undefined, undefined])
-    }
-  )
-
-  it('answers until 2 s after its read began, and is renewed by the next read', async () => {
-    await kept()
-    clock.pass(1_996)
-    expect(find()).toBeDefined()
+  it('is not kept by a member that has said goodbye', () => {
+    caches.stop()
     clock.pass(1)
-    expect([find(), caches.of('all')?.entryOfText('k')]).toEqual([undefined, undefined])
-    expect(await kept()).toBe(true)
-  })
-
-  it('counts its reads for the next request', async () => {
-    const near = caches.of('all')
-    expect(near?.takeReads('sk')).toBe(1)
-    await kept()
-    near?.entryOf('sk')
-    expect([near?.takeReads('sk'), near?.takeReads('sk')]).toEqual([3, 1])
-    expect(find()).toBeUndefined()
-  })
-
-  it('is invalidated when this member becomes primary and changes the key', async () => {
-    await kept()
-    caches.changed(fake<StoredRecord>({ namespace: 'all', key: 'sk', stamp: 20, partition: 2 }))
-    expect(find()).toBeUndefined()
+    read()
+    expect(hasCopy()).toBe(false)
   })
 })
 
-it('a cache that keeps only hot keys has an entry for as long as replies call the key hot', () => {
-  const answered = (isHot: boolean): void =>
-    caches.answered({ namespace: 'hot', encodedKey: 'sk', key: 'k' }, value(), clock.monotonic(), isHot)
-  expect(caches.of('hot')?.takeReads('sk')).toBe(0)
-  clock.pass(1)
-  answered(true)
-  expect([find('sk', 'hot'), caches.of('hot')?.takeReads('sk')]).toEqual([expect.anything(), 2])
-  answered(false)
-  expect(find('sk', 'hot')).toBeUndefined()
+describe('a copy', () => {
+  it('answers for nine tenths of the lease, counted from the request', () => {
+    read()
+    clock.pass(1_699)
+    expect(hasCopy()).toBe(true)
+    clock.pass(1)
+    expect(hasCopy()).toBe(false)
+  })
+
+  it('is void when its primary grants a lease with another id', () => {
+    read()
+    read('other', { leaseId: 2 })
+    expect([hasCopy(), hasCopy('other')]).toEqual([false, true])
+  })
+
+  it('is compared once with each new tombstone, and is invalidated if it is covered', () => {
+    const tombstone = { kind: 'prefix', namespace, text: 'x', stamp: 20, atMs: 0 } as const
+    read()
+    tombstoneOver.mockClear()
+    tombstoneAdded.emit(tombstone)
+    expect([hasCopy(), hasCopy()]).toEqual([true, true])
+    expect(tombstoneOver).toHaveBeenCalledOnce()
+    tombstoneOver.mockReturnValue(tombstone)
+    tombstoneAdded.emit(tombstone)
+    expect([hasCopy(), hasCopy()]).toEqual([false, false])
+  })
+
+  it('stays after a write of this process only if it has the value that was written', () => {
+    read()
+    caches.written({ namespace, key: 'k' }, PARTITION, false, VALUE.stamp)
+    expect(hasCopy()).toBe(true)
+    caches.written({ namespace, key: 'k' }, PARTITION, false, VALUE.stamp + 1)
+    expect(hasCopy()).toBe(false)
+  })
+
+  it('is invalidated when this member becomes primary and changes the key', () => {
+    read()
+    caches.changed(fake<StoredRecord>({ namespace, key: 'k', partition: PARTITION }))
+    expect(hasCopy()).toBe(false)
+  })
 })
 
-it('the entry for an own record has a copy of its bytes, and follows its version up and down', () => {
+it('the entry for an own record has a copy of its bytes, follows its version up and down, and answers no read', () => {
   for (const stamp of [5, 7, 3]) {
-    const record = { key: 'sk', stamp, bytes: Buffer.of(stamp), expiresAtMs: 1e15 } as unknown as StoredRecord
-    const entry = caches.of('all')?.entryFor('k', record)
+    const record = fake<StoredRecord>({ ...VALUE, key: 'k', stamp, bytes: Buffer.of(stamp) })
+    const entry = caches.of(namespace)?.entryFor(record)
     record.bytes.fill(0)
-    expect([entry?.bytes[0], find()]).toEqual([stamp, undefined])
+    expect([entry?.bytes[0], hasCopy()]).toEqual([stamp, false])
   }
 })

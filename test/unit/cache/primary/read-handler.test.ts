@@ -30,7 +30,10 @@ beforeEach(() => {
         return undefined
       }
     }),
-    near: { hotKeys: { asked: () => false }, readByOther: () => {} }
+    links: fake({ listen: () => {} }),
+    partitions: fake(),
+    holders: fake(),
+    hotKeys: { count: () => {} }
   })
 })
 
@@ -61,7 +64,7 @@ describe('a read of a stored value', () => {
 describe('a read of many keys', () => {
   function findMany(keys: readonly string[]) {
     const parts: { last: boolean; items: string[] }[] = []
-    server.serve('peer', { type: 'readMany', nearReads: [], needsBytes: true, namespace: 'n', keys }, reply => {
+    server.serve('peer', { type: 'readMany', keepsCopy: false, needsBytes: true, namespace: 'n', keys }, reply => {
       if (reply.type !== 'found') throw new Error(`it answered ${reply.type}`)
       // The store may overwrite the bytes of a value at its next call, and the reply must not change.
       for (const { bytes } of Object.values(stored)) bytes.fill(0xff)

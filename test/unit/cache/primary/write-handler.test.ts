@@ -45,6 +45,7 @@ beforeEach(() => {
       }
     }),
     versions: fake({ isPersisted: () => false }),
+    holders: fake({ unconfirmedOf: () => [] }),
     dedupTable: new DedupTable(),
     store: new Store({ bytesMax: 1e6, stats, random: seededRandom(1) }),
     partitions: fake({

@@ -1,0 +1,40 @@
+import { beforeEach, expect, it } from 'vitest'
+import { ReadLease } from '../../../../lib/cache/near-cache/read-lease.ts'
+
+let lease: ReadLease
+
+/** The lease runs from 0 to 2,000 ms. */
+beforeEach(() => {
+  lease = new ReadLease('holder', 1, 2_000)
+  lease.renew(0)
+})
+
+it('an invalidation is open until it is confirmed, or until the lease expires', () => {
+  const [confirmed, unconfirmed] = [lease.expect(1, 'n', 'a', 500), lease.expect(2, 'n', 'b', 500)]
+  lease.confirmed(1, false)
+  expect([confirmed.isOpen(600), unconfirmed.isOpen(1_999), unconfirmed.isOpen(2_000)]).toEqual([false, true, false])
+})
+
+it('a renewal ends one lease time after the oldest unconfirmed invalidation', () => {
+  lease.expect(1, 'n', 'a', 500)
+  lease.expect(2, 'n', 'b', 800)
+  expect(lease.renew(1_500)).toBe(1_000)
+  lease.confirmed(1, false)
+  expect(lease.renew(1_500)).toBe(1_300)
+  lease.confirmed(2, false)
+  expect(lease.renew(1_500)).toBe(2_000)
+})
+
+it('an expired lease may be renewed only if its holder has confirmed everything', () => {
+  lease.expect(1, 'n', 'a', 500)
+  expect([lease.mayRenew(1_999), lease.mayRenew(2_000)]).toEqual([true, false])
+  lease.confirmed(1, false)
+  expect(lease.mayRenew(2_000)).toBe(true)
+})
+
+it('the confirmation of an earlier change of a key leaves the later one unconfirmed', () => {
+  lease.expect(1, 'n', 'a', 500)
+  const later = lease.expect(2, 'n', 'a', 600)
+  lease.confirmed(1, true)
+  expect(lease.unconfirmedOf('n', 'a')).toBe(later)
+})
