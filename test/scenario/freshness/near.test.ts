@@ -83,7 +83,8 @@ describe("a value of the reader's own key", () => {
       await t.until(products(t, 1).set(key, value, { tags: ['bolts'] }))
       for (const _ of times(3, i => i)) expect(await entryOf(t, 0, key)).toMatchObject({ value, from: 'local' })
     }
-    expect(cache.peek(key) === cache.peek(key)).toBe(values === 'frozen')
+    const [first, second] = times(2, () => cache.peek(key))
+    expect(first === second).toBe(values === 'frozen')
     expect(mesh(t, 0).stats().readsNearTotal).toBe(0)
     await t.until(products(t, 1).invalidateTag('bolts'))
     expect(cache.peek(key)).toBeUndefined()

@@ -12,7 +12,7 @@ import { keysOf, mesh, products, replicasOf, times, watch, weighing, withProduct
 const KEYS = times(100, i => `product ${i}`)
 const MEMBERS = [0, 1, 2, 3]
 
-/** Four members that have cached all keys. There are no backups that could answer in place of a primary. */
+/** Four members that have cached all keys. No backup and no near copy answers in place of a primary. */
 async function meshWithCachedKeys(seed: number): Promise<{ t: Cluster; loads: () => number }> {
   let calls = 0
   const load = async (id: string): Promise<string> => {
@@ -20,7 +20,7 @@ async function meshWithCachedKeys(seed: number): Promise<{ t: Cluster; loads: ()
     await t.sleep('10ms')
     return `row ${id}`
   }
-  const t: Cluster = await withProducts(MEMBERS.length, seed, { backups: 0, load })
+  const t: Cluster = await withProducts(MEMBERS.length, seed, { backups: 0, near: false, load })
   await t.until(products(t, 0).getMany(KEYS))
   await t.run('5s')
   expect(calls).toBe(KEYS.length)
@@ -109,7 +109,7 @@ it('a backup that is known to be slow gets more time if the primary is silent', 
   const t = await withProducts(
     3,
     8475,
-    { load: () => ++loads },
+    { near: false, load: () => ++loads },
     { options: index => ({ weight: index === 0 ? 0 : 1 }) }
   )
   await t.until(products(t, 1).setMany(KEYS.map(key => [key, 'stored'])))
