@@ -5,7 +5,7 @@ import { defaultCodec } from '../../lib/base/codec/values.ts'
 import { text, value } from './arbitrary-value.ts'
 
 // An instance of its own, because these tests fill the table of shapes that a whole process shares.
-const { copyForRepack, decodeRepacked, repack } = await vi.importActual<
+const { decodeRepacked, repack } = await vi.importActual<
   typeof import('../../lib/base/codec/repack.ts')
 >('../../lib/base/codec/repack.ts?instance')
 
@@ -14,7 +14,7 @@ const AT = { cache: 'c', key: 'sk', allowUndefined: true }
 /** Among them are names that mean something to JavaScript, or to the code that msgpackr compiles. */
 const name = fc.constantFrom(
   ...['id', 'name', 'price', '$ref', '@type', 'content-type', '_'],
-  ...['constructor', 'toJSON', 'hasOwnProperty', 'length', 'prototype', 'class', 'r', '0']
+  ...['constructor', 'toJSON', 'hasOwnProperty', 'length', 'prototype', 'class', 'r', '0', '', '-1', 'größe', '"]:r()}//\n']
 )
 
 /** Values like the rows of an application, which is what `repack` is for. */
@@ -31,10 +31,10 @@ const { row } = fc.letrec<{ row: unknown; part: unknown }>(tie => ({
 
 /** Repacks a value as a near entry does. `read` decodes it again. */
 function entryOf(original: unknown) {
-  const bytes = copyForRepack(defaultCodec.encode(original, AT))
-  const length = repack(bytes, defaultCodec.decode(bytes, AT))
-  const read = (): unknown => (length > 0 ? decodeRepacked(bytes, length) : defaultCodec.decode(bytes, AT))
-  return { original, read, isRepacked: length > 0 }
+  const bytes = defaultCodec.encode(original, AT)
+  const packed = repack(bytes, defaultCodec.decode(bytes, AT))
+  const read = (): unknown => (packed === undefined ? defaultCodec.decode(bytes, AT) : decodeRepacked(packed))
+  return { original, read, isRepacked: packed !== undefined }
 }
 
 /** Both have the same properties in the same order, and share no object. */
@@ -67,6 +67,12 @@ it('returns what the default codec does, as a new copy each time', () => {
     { numRuns: 400 }
   )
   expect(repacked).toBeGreaterThan(50)
+})
+
+it('returns a value that is larger than its scratch memory', () => {
+  const entry = entryOf({ id: 1, name: 'größe'.repeat(20_000) })
+  ok(entry.isRepacked)
+  expectSameAsCodec(entry)
 })
 
 it('keeps earlier values readable, and goes on beyond its limit of shapes', { tags: ['long'] }, () => {

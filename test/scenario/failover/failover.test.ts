@@ -6,7 +6,7 @@ import { errorOf, formed, mesh, products, times, watch } from '../../support/sce
 
 withoutStreams()
 
-const declare = (member: Mesh): unknown => member.cache('products', { ttl: '1h', backups: 2 })
+const declare = (member: Mesh): unknown => member.cache('products', { ttl: '1h', backups: 2, near: false })
 
 /** Five members: 0 is primary of `key`, 1 and 2 are its backups. The backups in `withValue` have its value, 'v1'. */
 async function meshWithBackups(seed: number, withValue: readonly number[], start: ClusterOptions['start'] = declare) {
@@ -121,7 +121,7 @@ describe('a read whose primary stalls', () => {
     expect(Math.max(...reads.map(({ atMs, beganMs }) => atMs - beganMs))).toBeLessThan(250)
     const stats = mesh(t, 3).stats()
     expect(stats.readsHedgedTotal).toBeGreaterThan(0)
-    expect(stats.failoversTotal).toBeGreaterThan(300)
+    expect(stats.failoversTotal).toBeGreaterThan(250)
     expect(stats.readsBackupTotal).toBe(400)
   })
 

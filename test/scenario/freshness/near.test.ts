@@ -214,7 +214,7 @@ describe('a copy', () => {
 
   it('counts for the maxBytes of getMany', async () => {
     const { t, key } = await startMesh({ seed: 9005 })
-    await t.until(products<string>(t, 0).set(key, 'x'.repeat(600)))
+    await t.until(products(t, 0).set(key, { text: 'x'.repeat(600) }))
     await t.until(products(t, 1).get(key))
     expect(await t.until(products(t, 1).getMany([key], { maxBytes: 1_000 }))).toHaveLength(1)
     const error = await errorOf(t, products(t, 1).getMany([key, key], { maxBytes: 1_000 }))

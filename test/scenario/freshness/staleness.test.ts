@@ -233,12 +233,14 @@ describe('softTimeout', () => {
 
   it('loads under a lease that comes after the stale value of a backup', async () => {
     const options = { ttl: '10s', staleIfError: '1m', softTimeout: '20ms' } as const
-    const t = await withProducts(2, 920, options, { faults: { delayMsMin: 20, delayMsMax: 21 } })
+    const t = await withProducts(2, 920, options)
     const key = keyOf(t, 0)
     const get = (row: number) => t.until(products(t, 1).getOrSet(key, () => row))
     await get(1)
     await t.run('11s')
+    t.pause(0)
     expect(await get(2)).toBe(1)
+    t.resume(0)
     await t.run('1s')
     expect(await get(3)).toBe(2)
   })
@@ -278,7 +280,7 @@ describe('a refresh before the expiry', () => {
   })
 
   it('waits for the last part of the new TTL after a touch', async () => {
-    const { t, origin, get, key } = await startMesh(922, { ttl: '1h', refreshAhead: 0.2 })
+    const { t, origin, get, key } = await startMesh(922, { ttl: '1h', refreshAhead: 0.2, near: false })
     await get(key)
     await t.until(products(t, 1).touch(key, '10s'))
     await t.run('7900ms')

@@ -118,7 +118,7 @@ describe('invalidateTag', () => {
     await t.until(products(t, 1).set('k', 1, { tags: ['red'] }))
     for (const by of [0, 1, 2])
       for (let i = 0; i < 3; i++) await t.until(products(t, by).get('k')).then(() => t.run(20))
-    expect(t.meshes.reduce((sum, member) => sum + member.stats().nearEntries, 0)).toBe(3)
+    expect(t.meshes.reduce((sum, member) => sum + member.stats().nearEntries, 0)).toBe(2)
     await t.until(products(t, 0).invalidateTag('red'))
     for (const by of [0, 1, 2]) {
       expect(products(t, by).peek('k')).toBeUndefined()

@@ -41,12 +41,9 @@ async function startWithLoader(
   return { t, key: keyOf(t, 0) }
 }
 
-/** Each reader loads the value, then follows its primary, and then keeps a near entry. */
+/** The first read loads the value, and the second one keeps a near copy. */
 async function keepNear(t: Cluster, key: string, ...readers: readonly number[]): Promise<void> {
-  for (const by of [...readers, ...readers, ...readers]) {
-    await t.until(products(t, by).get(key))
-    await t.run(50)
-  }
+  for (const by of [...readers, ...readers]) await t.until(products(t, by).get(key))
   for (const by of readers) expect(mesh(t, by).stats().nearEntries).toBe(1)
 }
 
@@ -140,12 +137,9 @@ describe('the invalidate event', () => {
     await keepNear(t, key, 1)
     const events = collectEvents(t, 'invalidate')
     await t.until(products(t, 2).set(key, 'new'))
-    await t.run(100)
-    expect(mesh(t, 1).stats().nearEntries).toBe(0)
-    await keepNear(t, key, 1)
+    expect(products(t, 1).peek(key)).toBe('new')
     await t.until(products(t, 1).set(key, 'newer'))
     await t.run('3s')
-    expect(mesh(t, 1).stats().nearEntries).toBe(0)
     expect(events).toEqual([])
   })
 

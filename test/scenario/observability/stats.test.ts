@@ -12,7 +12,8 @@ it('each read is counted once, by the source of its answer', async () => {
   await t.until(Promise.all(times(5, () => cache.get(keys[0] as string))))
   expect(mesh(t, 1).stats()).toMatchObject({
     readsLocalTotal: 3,
-    readsPrimaryTotal: 11,
+    readsPrimaryTotal: 2,
+    readsNearTotal: 9,
     readsMissTotal: 1,
     readsLoadTotal: 3
   })

@@ -118,7 +118,7 @@ describe('a copy', () => {
 
 it('the entry for an own record has a copy of its bytes, follows its version up and down, and answers no read', () => {
   for (const stamp of [5, 7, 3]) {
-    const record = fake<StoredRecord>({ ...VALUE, key: 'k', stamp, bytes: Buffer.of(stamp) })
+    const record = fake<StoredRecord>({ ...VALUE, key: 'k', partition: PARTITION, stamp, bytes: Buffer.of(stamp) })
     const entry = caches.of(namespace)?.entryFor(record)
     record.bytes.fill(0)
     expect([entry?.bytes[0], hasCopy()]).toEqual([stamp, false])
