@@ -25,9 +25,10 @@ import type { Answer, FailedLoad, OpenRead, SessionVersions } from './read-reque
 
 /**
  * The wait has so many parts, and a process ends at most one of them in each turn of its event loop. So a slow process
- * waits longer, and a blocked one does not blame others for its own delay.
+ * waits longer, and a blocked one does not blame others for its own delay. It needs four turns to notice a silent
+ * primary, and the answer of a backup comes after the timers of the fifth.
  */
-const WAIT_PARTS = 4
+const WAIT_PARTS = 6
 
 interface LocalLoadDeps extends Pick<Context, 'client' | 'topology'> {
   readonly primary: Pick<Primary, 'loads'>
