@@ -5,16 +5,29 @@ import { defaultCodec } from '../../lib/base/codec/values.ts'
 import { text, value } from './arbitrary-value.ts'
 
 // An instance of its own, because these tests fill the table of shapes that a whole process shares.
-const { decodeRepacked, repack } = await vi.importActual<
-  typeof import('../../lib/base/codec/repack.ts')
->('../../lib/base/codec/repack.ts?instance')
+const { decodeRepacked, repack } = await vi.importActual<typeof import('../../lib/base/codec/repack.ts')>(
+  '../../lib/base/codec/repack.ts?instance'
+)
 
 const AT = { cache: 'c', key: 'sk', allowUndefined: true }
 
 /** Among them are names that mean something to JavaScript, or to the code that msgpackr compiles. */
 const name = fc.constantFrom(
   ...['id', 'name', 'price', '$ref', '@type', 'content-type', '_'],
-  ...['constructor', 'toJSON', 'hasOwnProperty', 'length', 'prototype', 'class', 'r', '0', '', '-1', 'größe', '"]:r()}//\n']
+  ...[
+    'constructor',
+    'toJSON',
+    'hasOwnProperty',
+    'length',
+    'prototype',
+    'class',
+    'r',
+    '0',
+    '',
+    '-1',
+    'größe',
+    '"]:r()}//\n'
+  ]
 )
 
 /** Values like the rows of an application, which is what `repack` is for. */

@@ -33,26 +33,29 @@ it('a member that has paused for 6 s reads the values of others at once, and loa
   expect(loads).toBe(keys.length)
 })
 
-it.each([45, 100, 200])('a process whose turns take %s ms soon asks the backups, and loads nothing', async msPerTurn => {
-  let loads = 0
-  const t = await withProducts(4, 8412, { backups: 1, load: () => ++loads })
-  const keys = keysHeldBy(t, 50, LOST)
-  await t.until(products(t, FIRST).setMany(keys.map(key => [key, 'value'])))
-  t.slow(SECOND, msPerTurn)
-  // After 5 s, the mesh no longer gets the extra time of a new process.
-  await t.run('6s')
-  t.losePower(LOST)
-  const tookMs: Promise<number>[] = []
-  for (const key of keys) {
-    const beganMs = t.now
-    tookMs.push(
-      products(t, SECOND)
-        .get(key)
-        .then(() => t.now - beganMs)
-    )
-    await t.run('50ms')
+it.each([45, 100, 200])(
+  'a process whose turns take %s ms soon asks the backups, and loads nothing',
+  async msPerTurn => {
+    let loads = 0
+    const t = await withProducts(4, 8412, { backups: 1, load: () => ++loads })
+    const keys = keysHeldBy(t, 50, LOST)
+    await t.until(products(t, FIRST).setMany(keys.map(key => [key, 'value'])))
+    t.slow(SECOND, msPerTurn)
+    // After 5 s, the mesh no longer gets the extra time of a new process.
+    await t.run('6s')
+    t.losePower(LOST)
+    const tookMs: Promise<number>[] = []
+    for (const key of keys) {
+      const beganMs = t.now
+      tookMs.push(
+        products(t, SECOND)
+          .get(key)
+          .then(() => t.now - beganMs)
+      )
+      await t.run('50ms')
+    }
+    // The silence is noticed in the fourth turn, and a backup answers in the next one.
+    expect(Math.max(...(await t.until(Promise.all(tookMs))))).toBeLessThan(6 * msPerTurn)
+    expect(loads).toBe(0)
   }
-  // The silence is noticed in the fourth turn, and a backup answers in the next one.
-  expect(Math.max(...(await t.until(Promise.all(tookMs))))).toBeLessThan(6 * msPerTurn)
-  expect(loads).toBe(0)
-})
+)

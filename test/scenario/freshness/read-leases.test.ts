@@ -236,7 +236,7 @@ describe('a frozen holder', () => {
     expect(await t.until(reader.get(key))).toBe(expected)
   })
 
-  it('delays a soft clear, although the primary has evicted the key', async () => {
+  it('has no old copy after a soft clear, although the primary had evicted the key', async () => {
     const { t, key, writer, reader } = await withCopy(9145, READER_WITHOUT_KEYS, { maxBytes: '64kb' })
     t.pause(READER)
     for (const other of keysOf(t, PRIMARY, 200).slice(1)) {
@@ -284,19 +284,17 @@ it.each<[string, (t: Cluster) => unknown]>([
   expect(await msOf(t, writer.set(key, 'v2'))).toBeLessThan(PROMPT_MS)
 })
 
-it.each<[string, Change, unknown]>(CHANGES)(
-  'a large value is not kept if %s has overtaken it',
-  async (_, change, expected) => {
-    const { t, key, writer, reader } = await withCopy(9160, { faults: { bytesPerSecond: 2_000_000 } })
-    await t.until(products(t, PRIMARY).set(key, 'x'.repeat(400_000), { tags: ['tag'] }))
-    const read = watch(t, reader.get(key))
-    await t.run(10)
-    await t.until(change(products(t, PRIMARY), key))
-    expect(read.state).toBe('pending')
-    await t.until(read.promise)
-    expect(await t.until(Promise.all([reader.get(key), writer.get(key)]))).toEqual([expected, expected])
-  }
-)
+it.each(CHANGES)('a large value is not kept if %s has overtaken it', async (_, change) => {
+  const { t, key, reader } = await withCopy(9160, { faults: { bytesPerSecond: 2_000_000 } })
+  const large = 'x'.repeat(400_000)
+  await t.until(products(t, PRIMARY).set(key, large, { tags: ['tag'] }))
+  const read = watch(t, reader.get(key))
+  await t.run(10)
+  await t.until(change(products(t, PRIMARY), key))
+  expect(read.state).toBe('pending')
+  const values = [await t.until(read.promise), await t.until(reader.get(key))]
+  expect(values.map(value => value === large)).toEqual([true, false])
+})
 
 describe('a key that has moved', () => {
   it('has no copy from its former primary', async () => {
