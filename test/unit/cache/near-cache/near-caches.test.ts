@@ -32,7 +32,7 @@ beforeEach(() => {
     topology: fakeTopology({ isCertain: () => true }),
     catalog: fake({ declared }),
     links: fake({ listen: () => {}, down: new Signal() }),
-    outbox: fake({ post: () => true }),
+    outbox: fake({ post: () => undefined }),
     store: fake({ tombstoneAdded, tombstoneOver }),
     broadcasts: { listen: () => () => {} }
   })
