@@ -6,7 +6,7 @@ import { spawn } from 'node:child_process'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { type Cache, type Member, type Mesh, MeshError } from 'cachemesh'
 import type { Action } from 'cachemesh/dashboard'
-import { type Product, type ProductPage, rareProduct } from './catalogue.ts'
+import { type Product, type ProductPage, popularProduct, rareProduct } from './catalogue.ts'
 import type { Visitors } from './load.ts'
 import { countCalls, counted } from './metrics.ts'
 import { cutOff } from './network.ts'
@@ -204,17 +204,18 @@ export class Scenario {
     return Promise.all(this.#shops.running.map(shop => priceCents(shop, path)))
   }
 
-  /** Popular products are left out: for some milliseconds, processes may answer from their near caches. */
+  /** The reading process mostly has a near copy of a popular product, so the write must invalidate it. */
   async #writeHereReadThere(report: Report): Promise<string> {
     if (this.#shops.running.length < 2) return 'This needs two processes. Add one first.'
     report(`A price is changed in one process and read in another right after that, ${WRITES} times.`)
     let old = 0
     for (let i = 0; i < WRITES; i++) {
       const [here, there] = this.#shops.shuffled() as [Shop, Shop]
-      const path = `/products/${rareProduct()}`
-      const newCents = (await priceCents(there, path)) + 1
-      await here.persist(`${path}?priceCents=${newCents}`, { method: 'PUT' })
-      if ((await priceCents(there, path)) !== newCents) old++
+      const path = `/products/${popularProduct()}`
+      const oldCents = await priceCents(there, path)
+      await here.persist(`${path}?priceCents=${oldCents + 1}`, { method: 'PUT' })
+      // A merchant may have changed the price again, so only the old one is wrong.
+      if ((await priceCents(there, path)) === oldCents) old++
     }
     const reason = this.#farSide.length === 0 ? '' : ' The network is split, so one side does not hear of the other.'
     return `${WRITES} writes, ${old} old reads.${reason}`
@@ -284,7 +285,7 @@ async function priceCents(shop: Shop, path: string): Promise<number> {
 }
 
 function reasonFor(calls: number): string {
-  return calls <= 1 ? '' : ' A process that gets no answer from the others for 100 ms asks by itself.'
+  return calls <= 1 ? '' : ' A process that gets no answer from the others for 150 ms asks by itself.'
 }
 
 function portOf({ addresses: [address = ''] }: Member): number {

@@ -25,23 +25,6 @@ export function clockSuite(name: string, makeWorld: () => ClockWorld): void {
       expect(seen).toEqual([...seen].sort((a, b) => a - b))
     })
 
-    test('turnMs belongs to this turn, is never ahead of monotonic, and never goes back', async () => {
-      const { clock, settle } = makeWorld()
-      let last = 0
-      const inOrder = (): boolean => {
-        const seenMs = clock.turnMs()
-        const isInOrder = seenMs >= last && seenMs <= clock.monotonic()
-        last = seenMs
-        return isInOrder
-      }
-      for (let turn = 0; turn < 20; turn++) {
-        const beganMs = clock.monotonic()
-        expect(clock.turnMs()).toBeGreaterThanOrEqual(beganMs)
-        expect(Array.from({ length: 1_000 }, inOrder)).not.toContain(false)
-        await turns(clock, settle, 1)
-      }
-    })
-
     test('wall returns the milliseconds since 1970', () => {
       const { clock } = makeWorld()
       expect(clock.wall()).toBeGreaterThan(Date.UTC(2020))

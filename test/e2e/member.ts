@@ -181,6 +181,14 @@ const commands = {
   async delete(key: Key): Promise<void> {
     await plain().delete(key)
   },
+  async clear(): Promise<void> {
+    await plain().clear()
+  },
+  /** Reads a key, and tells whether a near copy has answered. */
+  async get(key: Key): Promise<{ value: unknown; isNear: boolean }> {
+    const entry = await plain().getEntry(key)
+    return { value: entry?.value, isNear: entry?.from === 'near' }
+  },
   async append(key: Key, item: string): Promise<void> {
     await append(key, item)
   },

@@ -3,7 +3,7 @@ import { AsyncLocalStorage } from 'node:async_hooks'
 import { createMesh } from '../../lib/index.ts'
 
 const OPTIONS = {
-  near: { near: {} },
+  near: { near: true, values: 'frozen' as const },
   writeBehind: { writeBehind: true, writer: () => new Promise<void>(() => {}) }
 }
 

@@ -8,7 +8,7 @@ import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
-import { EVENT_MS_MAX, PROGRAMS, Processes, plainEnv, until } from './processes.ts'
+import { allReady, EVENT_MS_MAX, PROGRAMS, Processes, plainEnv, until } from './processes.ts'
 
 let processes: Processes
 
@@ -56,6 +56,30 @@ describe('an application whose keys have a thread', () => {
       const reports = await blocked.ask('reports')
       return reports.filter(({ stats }) => stats.records > 0).length === 2
     })
+  })
+
+  it('reads from near copies, and never gets a value that another process has replaced or removed', async () => {
+    const plan = { name: 'shop', thread: true, timeout: '60s' } as const
+    const [writer, reader] = [await processes.member(plan), await processes.member(plan)]
+    await allReady([writer, reader], 4)
+    const changes = [
+      { make: (key: string) => writer.ask('set', key, 'new'), expected: 'new' },
+      { make: (key: string) => writer.ask('delete', key), expected: undefined },
+      { make: () => writer.ask('clear'), expected: undefined }
+    ]
+    // Each thread is the primary of some of these keys.
+    for (const key of Array.from({ length: 20 }, (_, i) => `key ${i}`)) {
+      for (const { make, expected } of changes) {
+        await writer.ask('set', key, 'old')
+        await until('a near copy answers', async () => {
+          const { value, isNear } = await reader.ask('get', key)
+          expect(value).toBe('old')
+          return isNear
+        })
+        await make(key)
+        expect((await reader.ask('get', key)).value).toBe(expected)
+      }
+    }
   })
 
   it.each([

@@ -9,8 +9,10 @@ import { defaultCodec } from '../../../lib/base/codec/values.ts'
 import { CHANGE_LAYOUTS, CHANGE_REPLY_LAYOUTS } from '../../../lib/cluster/rpc/change-messages.ts'
 import { type Field, object, readWhole } from '../../../lib/cluster/rpc/fields.ts'
 import { FrameBuilder, readFrame } from '../../../lib/cluster/rpc/frame.ts'
-import { changesGossip, topicGossip } from '../../../lib/cluster/rpc/gossip-messages.ts'
+import { topicGossip } from '../../../lib/cluster/rpc/gossip-messages.ts'
 import { LAYOUTS, MESSAGE_TYPES, type Message, memberGossip } from '../../../lib/cluster/rpc/messages.ts'
+import { invalidationsGossip, type NearChange } from '../../../lib/cluster/rpc/near-messages.ts'
+import { tombstone } from '../../../lib/cluster/rpc/partition-messages.ts'
 import { readDiskFrame, writeDiskFrame } from '../../../lib/features/persist/frame.ts'
 import { readCheckpoint, writeCheckpoint } from '../../../lib/features/regions/checkpoints.ts'
 import { run } from '../../../lib/features/structures/run.ts'
@@ -43,7 +45,7 @@ const FORMATS: Readonly<Record<string, Format>> = {
     }
   },
   members: formatOf(memberGossip),
-  changes: formatOf(changesGossip),
+  invalidations: formatOf(invalidationsGossip),
   topic: formatOf(topicGossip),
   greeting: { read: decodeGreeting, write: encodeGreeting },
   file: { read: readDiskFrame, write: frame => writeDiskFrame(frame, new Uint8Array(1_024)) },
@@ -101,25 +103,42 @@ function messages(): Sample[] {
   })
   const random = MESSAGE_TYPES.map(type => framed(type, randomMessage(new Dice(type), type)))
   const full = MESSAGE_TYPES.map(type => framed(`${type} full`, fullMessage(type)))
-  return [...random, ...full, ...ofChange, ...ofReply]
+  const ofNearChange = nearChanges().map(change =>
+    framed(`invalidate ${change.type}`, { type: 'invalidate', number: 3, change })
+  )
+  return [...random, ...full, ...ofChange, ...ofReply, ...ofNearChange]
+}
+
+function nearChanges(): NearChange[] {
+  const name = { namespace: 'n', key: 'k' }
+  const value = { stamp: 1, expiresAtMs: 2, negative: false, bytes: Uint8Array.of(3), tags: Uint8Array.of(4) }
+  return [
+    { type: 'replace', ...name, ...value },
+    { type: 'drop', ...name, isDelete: true },
+    { type: 'clear', tombstone: tombstone.read(fullReader()) },
+    { type: 'dropAll' }
+  ]
+}
+
+function fullMessage(type: Message['type']): object {
+  return object(LAYOUTS[type], { type }).read(fullReader())
 }
 
 /** Each list has an item, and each optional field a value. Random messages mostly lack the layouts inside of them. */
-function fullMessage(type: Message['type']): object {
+function fullReader(): ByteReader {
   let last = 0
   const text = (): string => `t${++last}`
   const reader = {
     ...{ u8: () => 1, length: () => 1, u32: () => ++last, f64: () => ++last },
     ...{ bytes: () => Uint8Array.of(++last), text, repeatedText: text, left: Number.MAX_SAFE_INTEGER }
   }
-  return object(LAYOUTS[type], { type }).read(reader as unknown as ByteReader)
+  return reader as unknown as ByteReader
 }
 
 function gossip(): Sample[] {
-  const dice = new Dice('gossip')
   return [
     ['members', { teller: 'a', records: [record('b', { zone: 'z', placementId: 's' })] }],
-    ['changes', randomFrom(dice, changesGossip.read)],
+    ['invalidations', invalidationsGossip.read(fullReader())],
     ['topic', { publisher: 'a', instanceId: 5, number: 6, messages: [Uint8Array.of(1, 2), Uint8Array.of(3)] }],
     ['greeting', { kind: 'accept', offer: 258 }]
   ]

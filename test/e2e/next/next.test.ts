@@ -15,8 +15,8 @@ import { installArgs } from '../package/packed.ts'
 
 const ROOT = resolve(import.meta.dirname, '../../..')
 const INSTALL_MS_MAX = 900_000
-/** A process hears of a change within milliseconds, or 2 s after a lost message. This is no measure of speed. */
-const HEARD = { interval: 10, timeout: 120_000 }
+/** Next stores pages and revalidations after it has sent its response. This is no measure of speed. */
+const STORED = { interval: 10, timeout: 120_000 }
 
 interface Server {
   readonly child: ChildProcess
@@ -64,17 +64,17 @@ describe('two processes of Next.js', () => {
     const isSame = async () => (await madeBy(first, path)) === (await madeBy(second, path))
     await isSame()
     // A process renders its first pages by itself if it needs more than a second to join.
-    await expect.poll(isSame, HEARD).toBe(true)
+    await expect.poll(isSame, STORED).toBe(true)
   })
 
   it.each(['/', '/live'])('show a revalidation of the other for %s', async path => {
     const [first, second] = servers as [Server, Server]
     const old = await madeBy(second, path)
     await revalidate(first, { tag: 'news', profile: { expire: 0 } })
-    await expect.poll(() => madeBy(second, path), HEARD).not.toBe(old)
+    await expect.poll(() => madeBy(second, path), STORED).not.toBe(old)
     const made = await madeBy(second, path)
     await revalidate(second, { path })
-    await expect.poll(() => madeBy(first, path), HEARD).not.toBe(made)
+    await expect.poll(() => madeBy(first, path), STORED).not.toBe(made)
   })
 
   it.each(['/post/1', '/post/3'])('answer for %s after the shell of the build has expired', async path => {
@@ -86,7 +86,7 @@ describe('two processes of Next.js', () => {
       return servers.some(({ child }) => made.startsWith(`made by ${child.pid} `))
     }
     await isRendered()
-    await expect.poll(isRendered, HEARD).toBe(true)
+    await expect.poll(isRendered, STORED).toBe(true)
   })
 
   it('use a page once more if the revalidation allows it', async () => {
@@ -94,7 +94,7 @@ describe('two processes of Next.js', () => {
     const old = await madeBy(second, '/')
     await revalidate(first, { tag: 'news', profile: 'max' })
     expect(await madeBy(second, '/')).toBe(old)
-    await expect.poll(() => madeBy(second, '/'), HEARD).not.toBe(old)
+    await expect.poll(() => madeBy(second, '/'), STORED).not.toBe(old)
   })
 
   it('go on without an error when one of them is killed', async () => {

@@ -148,11 +148,11 @@ describe('write-behind', () => {
     await t.until(products(t, 0).delete(keyOf(t, 0)))
     const backup = handle.mock.contexts[0] as WriteHandler
     await t.until(products(t, 0).set(key, 1))
-    const resent = handle.mock.lastCall![0]
+    const [writer, resent] = handle.mock.lastCall!
     handle.mockRestore()
     // A caller with an older view sends the write again, to a member that knows its id as a backup.
     const respond = vi.fn()
-    backup.handle(resent, respond)
+    backup.handle(writer, resent, respond)
     await t.until(products(t, 0).set(key, 2))
     await t.run('2s')
     expect(origin.valuesOf(key)).toEqual([2])

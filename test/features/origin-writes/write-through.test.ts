@@ -106,7 +106,7 @@ describe('write-through', () => {
   })
 
   it('tells a caller with a near entry that its own delete has dropped it', async () => {
-    const { t } = await startMesh(1999, { near: { maxEntries: 10 } })
+    const { t } = await startMesh(1999)
     const [key, events] = [keyOf(t, 1), [] as unknown[]]
     products(t, 0).on('invalidate', event => void events.push(event))
     await t.until(products(t, 0).set(key, 'a'))

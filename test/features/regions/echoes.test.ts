@@ -10,7 +10,7 @@ it('later values stay although near caches spread the tombstones by gossip', asy
     options: index => ({ region: index < 3 ? 'eu' : 'us' }),
     start: member => member.cache('products', { ttl: '1h', regions: 'invalidate' })
   })
-  const pages = t.meshes.map(member => member.cache('pages', { ttl: '1h', near: {}, load: (key: string) => key }))
+  const pages = t.meshes.map(member => member.cache('pages', { ttl: '1h', load: (key: string) => key }))
   await t.run('20s')
   for (const index of t.meshes.keys()) t.slow(index, 5)
   await t.until(Promise.all(pages.map(cache => cache.getMany(times(20, i => `page ${i}`)))))

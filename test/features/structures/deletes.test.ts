@@ -40,7 +40,7 @@ describe.each(Object.entries(WAYS))('a delete by %s', (_, remove) => {
   })
 
   it('emits it also for the near entry of the caller', async () => {
-    const t = await withProducts(2, 1423, { near: {} })
+    const t = await withProducts(2, 1423)
     const key = keyOf(t, 1)
     await t.until(products(t, 1).set(key, 1))
     await t.run('1s')

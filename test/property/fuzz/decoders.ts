@@ -18,13 +18,9 @@ import { formatAddress, parseAddress, parseListen } from '../../../lib/base/port
 import { expandRange } from '../../../lib/cluster/discovery/sources.ts'
 import { readWhole } from '../../../lib/cluster/rpc/fields.ts'
 import { type Frame, FrameBuilder, readFrame } from '../../../lib/cluster/rpc/frame.ts'
-import {
-  changesGossip,
-  type Published,
-  TOPIC_MESSAGE_BYTES_MAX,
-  topicGossip
-} from '../../../lib/cluster/rpc/gossip-messages.ts'
+import { type Published, TOPIC_MESSAGE_BYTES_MAX, topicGossip } from '../../../lib/cluster/rpc/gossip-messages.ts'
 import { MESSAGE_TYPES, type MessageOf, type MessageType, memberGossip } from '../../../lib/cluster/rpc/messages.ts'
+import { invalidationsGossip } from '../../../lib/cluster/rpc/near-messages.ts'
 import { MemcachedConversation } from '../../../lib/integrations/memcached/conversation.ts'
 import { Refusal } from '../../../lib/integrations/redis/replies.ts'
 import { RequestReader } from '../../../lib/integrations/redis/requests.ts'
@@ -84,7 +80,14 @@ export const DECODERS: readonly Decoder[] = [
     }
   },
   pubsubDecoder('gossip', 12, RECORDS, randomGossip, from => readWhole(memberGossip, from), memberGossip.write),
-  pubsubDecoder('changes', 6, RECORDS, randomChanges, from => readWhole(changesGossip, from), changesGossip.write),
+  pubsubDecoder(
+    'invalidations',
+    6,
+    RECORDS,
+    randomInvalidations,
+    from => readWhole(invalidationsGossip, from),
+    invalidationsGossip.write
+  ),
   // Each published message becomes a `Uint8Array`, and an empty message has only four bytes.
   pubsubDecoder('published', 4, VIEWS, randomPublished, readNumbered, topicGossip.write),
   {
@@ -254,8 +257,8 @@ export function randomGossip(dice: Dice): Draft {
   return draftOf(to => memberGossip.write(to, { teller: randomFrom(dice, from => from.text(256, 'teller')), records }))
 }
 
-function randomChanges(dice: Dice): Draft {
-  return draftOf(to => changesGossip.write(to, randomFrom(dice, changesGossip.read)))
+function randomInvalidations(dice: Dice): Draft {
+  return draftOf(to => invalidationsGossip.write(to, randomFrom(dice, invalidationsGossip.read)))
 }
 
 function randomPublished(dice: Dice): Draft {

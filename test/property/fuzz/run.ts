@@ -28,7 +28,7 @@ const SETTLE_EVERY = 1_000
 const VICTIM_INPUTS = 400
 /** The member makes calls of its own after this many inputs. */
 const LIVE_EVERY = 25
-const GOSSIP_SHARE = 0.2
+const GOSSIP_SHARE = 0.3
 
 export interface Tally {
   readonly decoder: string
@@ -82,7 +82,6 @@ async function fuzzMember(seed: string, inputs: number): Promise<Tally> {
   try {
     let victim: Victim | undefined
     for (let i = 0; i < inputs; i++) {
-      const input: { bytes: Uint8Array } = { bytes: new Uint8Array() }
       const step = async (): Promise<void> => {
         if (victim === undefined || i % VICTIM_INPUTS === 0) {
           victim = new Victim(`${seed}/${i}`)
@@ -90,11 +89,11 @@ async function fuzzMember(seed: string, inputs: number): Promise<Tally> {
         }
         if (i % LIVE_EVERY === 0) await victim.live(dice)
       }
-      if (!(await tally.settle(input.bytes, step))) break
+      if (!(await tally.settle(new Uint8Array(), step))) break
       const member = victim as unknown as Victim
-      const isGossip = dice.chance(GOSSIP_SHARE)
-      input.bytes = isGossip ? member.gossip(dice) : member.frame(dice)
-      if (!tally.count(input.bytes, () => (isGossip ? member.hearGossip(input.bytes) : member.hearFrame(input.bytes))))
+      const kind = dice.chance(GOSSIP_SHARE) ? dice.pick(['members', 'invalidations'] as const) : 'frame'
+      const bytes = kind === 'frame' ? member.frame(dice) : member.gossip(dice, kind)
+      if (!tally.count(bytes, () => (kind === 'frame' ? member.hearFrame(bytes) : member.hearGossip(bytes, kind))))
         break
     }
   } finally {

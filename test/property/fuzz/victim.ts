@@ -10,6 +10,8 @@
 import type { MeshStats } from '../../../lib/api/mesh.ts'
 import { meshSettings } from '../../../lib/api/mesh-options.ts'
 import { ByteReader } from '../../../lib/base/bytes.ts'
+import { NO_TAGS } from '../../../lib/base/codec/tags.ts'
+import { defaultCodec } from '../../../lib/base/codec/values.ts'
 import { isMeshError } from '../../../lib/base/errors.ts'
 import type { Clock } from '../../../lib/base/ports/runtime.ts'
 import type { LinkEvents } from '../../../lib/base/ports/transport.ts'
@@ -20,6 +22,7 @@ import { Client } from '../../../lib/cluster/rpc/client.ts'
 import { readWhole } from '../../../lib/cluster/rpc/fields.ts'
 import { readFrame, WIRE_VERSION } from '../../../lib/cluster/rpc/frame.ts'
 import { type Message, type MessageOf, memberGossip } from '../../../lib/cluster/rpc/messages.ts'
+import { invalidationsGossip } from '../../../lib/cluster/rpc/near-messages.ts'
 import { Server } from '../../../lib/cluster/rpc/server.ts'
 import { FEATURES } from '../../../lib/features/features.ts'
 import { LocalMember } from '../../../lib/member/local-member.ts'
@@ -28,11 +31,14 @@ import { Store } from '../../../lib/store/store.ts'
 import { MeshClock } from '../../../lib/store/version.ts'
 import { hostileFrame, randomGossip, type Verdict } from './decoders.ts'
 import type { Dice } from './dice.ts'
-import { assemble, partOf } from './messages.ts'
+import { assemble, type Draft, draftOf, partOf, randomFrom } from './messages.ts'
 import { concat, mutated } from './mutate.ts'
 
 const PEER = 'peer'
 const SELF = 'victim'
+const KEYS = 40
+const READ_LEASE = { id: 5, ms: 2_000 }
+const GOSSIP = { members: memberGossip, invalidations: invalidationsGossip }
 const SURROUNDINGS = {
   ...{ host: SELF, pid: 1, memoryBytes: 64 * 1024 ** 2, soloBecause: undefined, cutOffBecause: undefined },
   defaultDiscovery: () => ({ name: 'none', find: () => [] })
@@ -41,6 +47,8 @@ const SURROUNDINGS = {
 const FULL_FINGERPRINT_EVERY = 32
 const DRAIN = (): Promise<void> => new Promise(resolve => setImmediate(resolve))
 
+type GossipKind = keyof typeof GOSSIP
+
 const tables = new Map<string, ReturnType<typeof buildTable>>()
 
 export class Victim {
@@ -48,8 +56,10 @@ export class Victim {
   readonly #member: LocalMember
   readonly #failures: Error[] = []
   #events: LinkEvents | undefined
-  #hearGossip: ((message: Uint8Array) => void) | undefined
+  /** By the last part of their topics. */
+  readonly #gossipListeners = new Map<string, (message: Uint8Array) => void>()
   #hello: MessageOf<'hello'> | undefined
+  #lastReadCall: number | undefined
   #closed = 0
   #sent = 0
   #timers = 0
@@ -84,8 +94,8 @@ export class Victim {
         pubsub: {
           publish: () => {},
           reachesAll: () => true,
-          subscribe: (_topic, listener) => {
-            this.#hearGossip = listener
+          subscribe: (topic, listener) => {
+            this.#gossipListeners.set(topic.slice(topic.lastIndexOf('/') + 1), listener)
             return () => {}
           }
         },
@@ -109,13 +119,31 @@ export class Victim {
     this.#greet()
     await this.#world.run(1_000)
     if (this.#member.members.length !== 2) throw new Error('the peer did not become a member')
+    await this.#takeNearCopy()
+  }
+
+  /** The member listens to invalidations only when it holds a copy. So the peer answers one read with a lease. */
+  async #takeNearCopy(): Promise<void> {
+    const cache = this.#member.cache<unknown, string>('plain', { ttl: '1h' })
+    for (let i = 0; i < KEYS && this.#lastReadCall === undefined; i++) {
+      cache.get(`k${i}`).catch(error => this.#failures.push(error))
+      await this.#world.run(1)
+    }
+    if (this.#lastReadCall === undefined) throw new Error('the member has read no key of the peer')
+    const bytes = defaultCodec.encode('x', { cache: 'plain', key: 'k' })
+    const details = { stale: false, tags: NO_TAGS, readLease: READ_LEASE, lease: undefined }
+    const hit: Message = { type: 'hit', stamp: 1, expiresAtMs: this.#clockMs + 60_000, negative: false, bytes, details }
+    const frame = assemble([partOf(this.#lastReadCall, hit)], { clockMs: this.#clockMs, viewHash: 1 })
+    this.#events?.onFrame(PEER, 'data', frame.bytes)
+    await this.#world.run(1)
+    if (!this.#gossipListeners.has('invalidations')) throw new Error('the member has kept no near copy')
   }
 
   /** Makes calls and lets time pass. Some of the calls are still open when the next hostile frames come. */
   async live(dice: Dice): Promise<void> {
     const cache = this.#member.cache<unknown, string>('plain', { ttl: '1h' })
     for (let i = 0; i < 4; i++) {
-      const key = `k${this.#callsMade++ % 40}`
+      const key = `k${this.#callsMade++ % KEYS}`
       const call = dice.chance(0.5) ? cache.get(key) : cache.set(key, 'x')
       call.catch(error => {
         if (!isMeshError(error)) this.#failures.push(error)
@@ -129,8 +157,8 @@ export class Victim {
     return hostileFrame(dice, { clockMs: this.#clockMs, viewHash: dice.below(3) })
   }
 
-  gossip(dice: Dice): Uint8Array {
-    const draft = randomGossip(dice)
+  gossip(dice: Dice, kind: GossipKind): Uint8Array {
+    const draft = kind === 'members' ? randomGossip(dice) : invalidationsOfPeer(dice)
     return dice.chance(0.3) ? draft.bytes : mutated(dice, draft, draft.bytes)
   }
 
@@ -146,10 +174,10 @@ export class Victim {
     return isFrame && !wasClosed ? 'accepted' : 'refused'
   }
 
-  hearGossip(bytes: Uint8Array): Verdict {
-    const isGossip = reads(() => readWhole(memberGossip, new ByteReader(bytes)))
+  hearGossip(bytes: Uint8Array, kind: GossipKind): Verdict {
+    const isGossip = reads(() => readWhole<unknown>(GOSSIP[kind], new ByteReader(bytes)))
     const before = isGossip ? '' : this.#fingerprint()
-    this.#hearGossip?.(concat(Uint8Array.of(WIRE_VERSION), bytes))
+    this.#gossipListeners.get(kind)?.(concat(Uint8Array.of(WIRE_VERSION), bytes))
     if (!isGossip) this.#checkRefusal(before, 1)
     this.#throwFailure()
     return isGossip ? 'accepted' : 'refused'
@@ -175,6 +203,7 @@ export class Victim {
     this.#clockMs = clockMs
     const [first] = messages
     if (first?.message.type === 'hello') this.#hello = first.message
+    for (const { call, message } of messages) if (message.type === 'read') this.#lastReadCall = call
     return true
   }
 
@@ -220,6 +249,13 @@ export class Victim {
     const [first] = this.#failures.splice(0)
     if (first !== undefined) throw first
   }
+}
+
+/** Random deletes would name neither the peer nor its lease, and the member would skip them. */
+function invalidationsOfPeer(dice: Dice): Draft {
+  const { keys, tombstones } = randomFrom(dice, invalidationsGossip.read)
+  const named = keys.map(key => ({ ...key, leases: [READ_LEASE.id] }))
+  return draftOf(to => invalidationsGossip.write(to, { sender: PEER, keys: named, tombstones }))
 }
 
 function withoutRefusalCounters(stats: MeshStats): object {

@@ -236,7 +236,7 @@ describe('a call', () => {
     } as const
     const call = client.ask(
       'peer',
-      { type: 'readMany', nearReads: [], needsBytes: true, namespace: 'n', keys: ['sa', 'sb'] },
+      { type: 'readMany', keepsCopy: false, needsBytes: true, namespace: 'n', keys: ['sa', 'sb'] },
       terms
     )
     clock.endTurn()

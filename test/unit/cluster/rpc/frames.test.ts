@@ -54,7 +54,7 @@ describe('frames', () => {
     ['value', { type: 'loaded', code: 'value', bytes: new Uint8Array(15 * 1024 ** 2 + 1), failure: '', ...KEPT }],
     [
       'keys',
-      { type: 'readMany', nearReads: [], needsBytes: true, namespace: 'n', keys: Array(KEYS_MAX + 1).fill('sk') }
+      { type: 'readMany', keepsCopy: false, needsBytes: true, namespace: 'n', keys: Array(KEYS_MAX + 1).fill('sk') }
     ]
   ] as const)('refuse a message that exceeds the limit for its %s', (name, message) => {
     expect(() => readFrame(frameOf([message]))).toThrow(new RegExp(`${name} of \\d+, at most`))

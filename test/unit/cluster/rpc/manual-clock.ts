@@ -11,10 +11,6 @@ export class ManualClock implements Clock {
     return this.nowMs
   }
 
-  turnMs(): number {
-    return this.nowMs
-  }
-
   wall(): number {
     return this.wallMs
   }

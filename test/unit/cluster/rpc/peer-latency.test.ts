@@ -23,10 +23,10 @@ describe('the latency of a peer', () => {
 })
 
 describe('a peer', () => {
-  it('is silent if no frame comes for 50 ms after a request, until the next frame', () => {
+  it('is silent if no frame comes for 100 ms after a request, until the next frame', () => {
     const { clock, latency, ask, silences } = setup()
     ask()
-    clock.pass(49)
+    clock.pass(99)
     expect(latency.isSilent).toBe(false)
     clock.pass(1)
     expect([latency.isSilent, silences()]).toEqual([true, 1])
@@ -43,7 +43,7 @@ describe('a peer', () => {
   it('is slow from a quarter of that time on', () => {
     const { clock, ask, late } = setup()
     ask()
-    clock.pass(12)
+    clock.pass(24)
     expect(late).toEqual([])
     clock.pass(100)
     expect(late).toEqual(['slow', 'slow', 'slow', 'silent'])
@@ -53,9 +53,9 @@ describe('a peer', () => {
     const { clock, latency, ask } = setup()
     ask(true)
     latency.answered()
-    clock.pass(60)
+    clock.pass(124)
     expect(latency.isSilent).toBe(false)
-    clock.pass(3)
+    clock.pass(1)
     expect(latency.isSilent).toBe(true)
   })
 
@@ -75,7 +75,7 @@ describe('a peer', () => {
     clock.pass(30)
     latency.answered()
     ask()
-    clock.pass(49)
+    clock.pass(99)
     expect(latency.isSilent).toBe(false)
     clock.pass(1)
     expect(latency.isSilent).toBe(true)
@@ -83,7 +83,7 @@ describe('a peer', () => {
 
   it('may be silent for 150 ms after a stall, however long that was', () => {
     const { latency, stall } = setup()
-    expect(latency.answersWithinMs).toBe(100)
+    expect(latency.answersWithinMs).toBe(150)
     stall(3_000)
     expect(latency.answersWithinMs).toBe(300)
   })
@@ -109,7 +109,7 @@ describe('a peer', () => {
     clock.pass(9_000)
     expect(latency.answersWithinMs).toBe(800)
     clock.pass(1_100)
-    expect(latency.answersWithinMs).toBe(100)
+    expect(latency.answersWithinMs).toBe(150)
     stall(400)
     expect(latency.answersWithinMs).toBe(300)
   })

@@ -7,6 +7,6 @@ export const READ: MessageOf<'read'> = {
   key: 'sk',
   mode: 'load',
   freshness: 'usual',
-  nearReads: 0,
+  keepsCopy: false,
   needsBytes: true
 }
