@@ -12,7 +12,6 @@ import { type UseCacheEntry, type UseCacheHandler, useCacheHandler } from '../..
 import { nextCache } from '../../lib/integrations/next.ts'
 import { type Cluster, type ClusterOptions, cluster } from '../../lib/testing.ts'
 import { AllocationMeter } from '../property/fuzz/allocation.ts'
-import { primaryOfKey } from '../support/scenario.ts'
 
 const OPTIONS = { name: 'next-test', listen: false } as const
 const handler = nextCache(OPTIONS)
@@ -406,30 +405,35 @@ it('invalidates a page whose tag was revalidated during its render', async () =>
 })
 
 describe('a process that has not heard of a revalidation', () => {
-  const TAGS = ['tea', 'coffee', 'milk', 'juice', 'water', 'cocoa']
+  const tags = ['tea', 'coffee', 'milk', 'juice', 'water', 'cocoa']
 
-  /** The second process renders from old data, because no gossip reaches it. */
+  /** The second process renders from old data, because the network is split. */
   async function rendersOldData() {
-    const t = simulated(2, { seed: 12, faults: { gossipLoss: 1 } })
+    const t = simulated(2, { seed: 12 })
     await t.run('3s')
     const [here, there] = t.meshes.map(member => new NextMesh(async () => member)) as [NextMesh, NextMesh]
     const [{ revalidations }, fetchedAt] = [await there.joined(), nowMs()]
-    const tags = TAGS.filter(tag => primaryOfKey(t, `tag ${tag}`, { cache: 'next-tags' }) === 0)
     const stateOf = (madeAt: number) => t.until(revalidations.stateOf(tags, madeAt))
-    for (let i = 0; i < 2; i++) await stateOf(fetchedAt).then(() => t.run('100ms'))
+    await t.until(here.joined())
+    t.cut([0], [1])
+    await t.run('10s')
     await t.until(useCacheHandler(here).updateTags(tags))
     const [beganAt, Pages] = [nowMs(), responseHandler(there)]
     const request = new Pages({})
     expect(await stateOf(fetchedAt)).toBe('fresh')
-    return { t, there, tags, stateOf, beganAt, request, Pages }
+    const hear = async (): Promise<void> => {
+      t.heal()
+      await t.run('35s')
+    }
+    return { t, there, hear, stateOf, beganAt, request, Pages }
   }
 
   it.each(['before', 'after'])('invalidates its page if it hears %s the page is stored', async when => {
-    const { t, tags, stateOf, request, Pages } = await rendersOldData()
+    const { t, hear, stateOf, request, Pages } = await rendersOldData()
     const page = { kind: 'APP_PAGE', html: 'tea', headers: { 'x-next-cache-tags': tags.join() } }
-    if (when === 'before') await t.run('3s').then(() => stateOf(0))
+    if (when === 'before') await hear().then(() => stateOf(0))
     await t.until(request.set('/menu', page, {}))
-    await t.run('3s')
+    if (when === 'after') await hear()
     const next = new Pages({})
     expect(await t.until(next.get('/menu', { kind: 'APP_PAGE' }))).toBeNull()
     await t.until(next.set('/menu', page, {}))
@@ -437,17 +441,17 @@ describe('a process that has not heard of a revalidation', () => {
   })
 
   it('invalidates its entry of use cache', async () => {
-    const { t, there, tags, beganAt } = await rendersOldData()
+    const { t, there, hear, beganAt } = await rendersOldData()
     const entries = useCacheHandler(there)
     await t.until(entries.set('menu', Promise.resolve(entryOf('tea', { tags, timestamp: beganAt }))))
-    await t.run('3s')
+    await hear()
     expect(await t.until(entries.get('menu', []))).toBeUndefined()
   })
 
   it('invalidates its result of unstable_cache', async () => {
-    const { t, tags, request, Pages } = await rendersOldData()
+    const { t, hear, request, Pages } = await rendersOldData()
     await t.until(request.set('menu', { kind: 'FETCH' }, { fetchCache: true, tags }))
-    await t.run('3s')
+    await hear()
     expect(await t.until(new Pages({}).get('menu', { kind: 'FETCH', tags }))).toBeNull()
   })
 })
