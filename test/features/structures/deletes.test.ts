@@ -39,18 +39,34 @@ describe.each(Object.entries(WAYS))('a delete by %s', (_, remove) => {
     expect(events).toMatchObject([{ key: 'lamp' }])
   })
 
-  it('emits it also for the near entry of the caller', async () => {
-    const t = await withProducts(2, 1423)
-    const key = keyOf(t, 1)
+  it('drops the near copies of the caller and of another holder, which emits the event too', async () => {
+    const t = await withProducts(3, 1423)
+    const [key, holders] = [keyOf(t, 1), [products(t, 0), products(t, 2)]]
     await t.until(products(t, 1).set(key, 1))
     await t.run('1s')
-    await t.until(products(t, 0).get(key))
+    await t.until(Promise.all(holders.map(holder => holder.get(key))))
+    expect(holders.map(holder => holder.peek(key))).toEqual([1, 1])
     const events: unknown[] = []
-    products(t, 0).on('invalidate', event => events.push(event))
+    products(t, 2).on('invalidate', event => events.push(event))
     await t.until(remove(products(t, 0), key))
+    expect(holders.map(holder => holder.peek(key))).toEqual([undefined, undefined])
     await t.run('1s')
     expect(events).toMatchObject([{ key }])
   })
+})
+
+// A transaction first reads from the primary, and that already drops the copy of its caller.
+it.each(['apply', 'a time that has passed'])('a delete by %s emits the event for the copy of the caller', async way => {
+  const t = await withProducts(2, 1423)
+  const key = keyOf(t, 1)
+  await t.until(products(t, 1).set(key, 1))
+  await t.run('1s')
+  await t.until(products(t, 0).get(key))
+  const events: unknown[] = []
+  products(t, 0).on('invalidate', event => events.push(event))
+  await t.until(WAYS[way]!(products(t, 0), key))
+  await t.run('1s')
+  expect(events).toMatchObject([{ key }])
 })
 
 it('an expired value for a free key deletes nothing, so Memcached clients can ask with it whether a key exists', async () => {
