@@ -236,7 +236,7 @@ describe('a call', () => {
     } as const
     const call = client.ask(
       'peer',
-      { type: 'readMany', nearReads: [], needsBytes: true, namespace: 'n', keys: ['sa', 'sb'] },
+      { type: 'readMany', keepsCopy: false, needsBytes: true, namespace: 'n', keys: ['sa', 'sb'] },
       terms
     )
     clock.endTurn()
@@ -281,7 +281,7 @@ describe('a call that is answered at once by a healthy peer', () => {
     ask()
     clock.endTurn()
     clock.pass(5_000)
-    expect(told).toEqual(['call slow 12.5', 'call slow 25', 'call slow 37.5', 'call silent 50'])
+    expect(told).toEqual(['call slow 25', 'call slow 50', 'call slow 75', 'call silent 100'])
     expect(ends).toEqual(['timeout 2000'])
     expect(client.isSilent('peer')).toBe(true)
     client.heard('peer', clock.monotonic())
@@ -305,10 +305,10 @@ describe('a call that is answered at once by a healthy peer', () => {
     const { clock, told, ask } = watched()
     ask()
     clock.endTurn()
-    clock.pause(40)
-    expect(told).toEqual(['call slow 40'])
-    clock.pass(12.5)
-    expect(told).toEqual(['call slow 40', 'call slow 52.5'])
+    clock.pause(80)
+    expect(told).toEqual(['call slow 80'])
+    clock.pass(25)
+    expect(told).toEqual(['call slow 80', 'call slow 105'])
   })
 
   it('has two seconds in the first five after the first link of this process, and not after each new link', () => {
@@ -319,18 +319,18 @@ describe('a call that is answered at once by a healthy peer', () => {
     clock.pass(1)
     client.linkDown('peer')
     client.heard('peer', clock.monotonic())
-    expect(client.answersWithinMs('peer')).toBe(100)
+    expect(client.answersWithinMs('peer')).toBe(150)
   })
 
   it('reports a silent peer for every open call, also for slow ones', () => {
     const { clock, told, ask } = watched()
     ask('first')
     clock.endTurn()
-    clock.pass(40)
+    clock.pass(80)
     ask('second')
     clock.endTurn()
-    clock.pass(10)
-    expect(told).toEqual(['first slow 12.5', 'first slow 25', 'first slow 37.5', 'first silent 50', 'second silent 50'])
+    clock.pass(20)
+    expect(told).toEqual(['first slow 25', 'first slow 50', 'first slow 75', 'first silent 100', 'second silent 100'])
   })
 
   it('does not report a silent peer if a load runs', () => {
@@ -342,6 +342,6 @@ describe('a call that is answered at once by a healthy peer', () => {
     ask('other')
     clock.endTurn()
     clock.pass(100)
-    expect(told).toEqual(['other slow 12.5', 'other slow 25', 'other slow 37.5', 'other silent 50'])
+    expect(told).toEqual(['other slow 25', 'other slow 50', 'other slow 75', 'other silent 100'])
   })
 })
