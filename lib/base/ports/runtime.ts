@@ -7,7 +7,7 @@
  * Time.
  *
  * - `monotonic()` starts above 0 and never goes back. It decides everything: deadlines, expiry, silence.
- * - `wall()` may jump. It informs people and seeds versions, and decides nothing.
+ * - `wall()` may jump. It informs people and seeds versions, and shows a sleep of the machine. It decides nothing else.
  * - `cpuMs()` is the CPU time that this process has used, in all its threads. It never goes back.
  * - `after(ms, fn)` runs `fn` once, never in the same turn and not before `ms` have passed. Its `Cancel` may be called
  *   again. The timer does not keep a process alive. If this process was blocked meanwhile, it first reads what others have

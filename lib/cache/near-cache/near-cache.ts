@@ -37,13 +37,15 @@ export interface HeldLease {
   readonly id: number
   /** By the monotonic clock. */
   untilMs: number
+  /** How far the wall clock was ahead of that when the lease began. It gains on it while the machine sleeps. */
+  readonly wallLeadMs: number
 }
 
 /** The `untilMs` of a lease that is never renewed. */
 export const ENDED = Number.NEGATIVE_INFINITY
-const NO_LEASE: HeldLease = { id: 0, untilMs: ENDED }
+const NO_LEASE: HeldLease = { id: 0, untilMs: ENDED, wallLeadMs: 0 }
 /** For the entries of own keys. It never runs. */
-const OWN: HeldLease = { id: 0, untilMs: 0 }
+const OWN: HeldLease = { id: 0, untilMs: 0, wallLeadMs: 0 }
 
 /** A stored value, as far as a near entry needs it. */
 export interface FetchedValue {
@@ -77,7 +79,7 @@ export interface NearEntry extends FetchedValue, Counted {
   value: unknown
 }
 
-export interface NearCacheDeps extends Pick<Context, 'clock' | 'meshClock' | 'topology' | 'tombstoneTtlMs'> {
+export interface NearCacheDeps extends Pick<Context, 'clock' | 'meshClock' | 'tombstoneTtlMs'> {
   /** The entries of all caches, in the order of their eviction. */
   readonly budget: LRUCache<NearEntry, true>
   readonly reports: Pick<ReadReports, 'count'>
@@ -124,10 +126,9 @@ export class NearCache {
 
   /** The clock is read each time, because a write may have resolved while this turn was blocked. */
   #isCurrent({ lease, untilMs }: NearEntry): boolean {
-    const { clock, meshClock, topology } = this.#deps
+    const { clock, meshClock } = this.#deps
     const nowMs = clock.monotonic()
-    // The monotonic clock does not show that the machine has slept, but `isCertain` does.
-    return nowMs < lease.untilMs && meshClock.at(nowMs) < untilMs && topology.isCertain()
+    return Math.max(nowMs, clock.wall() - lease.wallLeadMs) < lease.untilMs && meshClock.at(nowMs) < untilMs
   }
 
   #dropIfCovered(entry: NearEntry): boolean {

@@ -36,6 +36,8 @@ import { ReadReports } from './read-reports.ts'
 
 /** The share of a lease that its holder uses. A time service may let a clock run up to a tenth slower. */
 const LEASE_SHARE = 0.9
+/** If the wall clock has moved by more against the monotonic one, the machine has slept, or its time was set. */
+const CLOCKS_APART_MS_MAX = 50
 /** One entry takes at most this share of the memory. A few huge ones would push out all others, and then each other. */
 const ENTRY_SHARE_MAX = 1 / 8
 
@@ -66,6 +68,7 @@ export class NearCaches {
   readonly #tombstones = { added: 0 }
   /** When this member last made or heard of a change in each partition. */
   readonly #changedAtMs = new Float64Array(PARTITIONS)
+  #wallLeadMs: number
   #unsubscribe: Cancel | undefined
   #isStopped = false
 
@@ -78,6 +81,7 @@ export class NearCaches {
       dispose: (_, entry, reason) => reason === 'evict' && entry.owner.evicted(entry)
     })
     this.#reports = new ReadReports(deps)
+    this.#wallLeadMs = deps.clock.wall() - deps.clock.monotonic()
     deps.catalog.declared.on(definition => this.#declare(definition))
     deps.store.tombstoneAdded.on(tombstone => this.#cleared(tombstone))
     deps.links.listen(['invalidate'], (primary, { number, change }) =>
@@ -117,11 +121,21 @@ export class NearCaches {
 
   /** A primary has answered a read, and lets this member keep the value. That renews all copies from there. */
   granted({ primary, readLease, beganMs }: GrantedRead, key: RecordKey & PlacedKey, value: FetchedValue): void {
-    if (this.#isStopped) return
+    if (this.#isStopped || this.#dropAllIfSlept()) return
     this.#unsubscribe ??= this.#deps.broadcasts.listen(invalidations => this.#heard(invalidations))
     const lease = this.#leaseOf(primary, readLease.id)
     lease.untilMs = Math.max(lease.untilMs, beganMs + readLease.ms * LEASE_SHARE)
     if (!this.isOvertaken(key.partition, beganMs)) this.#caches.get(key.namespace)?.keep(key, value, primary, lease)
+  }
+
+  /** The monotonic clock stands still while the machine sleeps, so it would stretch the leases from before. */
+  #dropAllIfSlept(): boolean {
+    const { clock } = this.#deps
+    const wallLeadMs = clock.wall() - clock.monotonic()
+    if (Math.abs(wallLeadMs - this.#wallLeadMs) <= CLOCKS_APART_MS_MAX) return false
+    this.#wallLeadMs = wallLeadMs
+    this.dropAll()
+    return true
   }
 
   /** A key of the partition has changed since a read began, so the answer may be outdated. */
@@ -133,7 +147,7 @@ export class NearCaches {
     const known = this.#leases.get(primary)
     if (known?.id === id) return known
     if (known !== undefined) known.untilMs = ENDED
-    const lease = { id, untilMs: 0 }
+    const lease = { id, untilMs: 0, wallLeadMs: this.#wallLeadMs }
     this.#leases.set(primary, lease)
     return lease
   }

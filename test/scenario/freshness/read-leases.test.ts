@@ -334,3 +334,13 @@ it('copies are dropped when their member joins a new mesh with a lower clock', a
   await t.run('10s')
   expect(await entryOf(t, 0, 'k')).toMatchObject({ value: 'new' })
 })
+
+it('a lease expires while the machine of its holder sleeps, although the monotonic clock stands still', async () => {
+  const { t, key, writer, reader } = await withCopy(11_490, READER_WITHOUT_KEYS)
+  await t.run(READ_LEASE_MS_MAX * 0.8)
+  t.pause(READER, { withClocks: true })
+  t.jumpClock(READER, await msOf(t, writer.set(key, 'v2')))
+  t.resume(READER)
+  expect(await t.until(reader.get(key))).toBe('v2')
+  await hold(t, READER, key)
+})
