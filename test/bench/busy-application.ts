@@ -39,7 +39,7 @@ let timer: NodeJS.Timeout | undefined
 // This process exits even if the benchmark is interrupted.
 process.on('disconnect', () => process.exit())
 const mesh = await startMember()
-const cache = mesh.cache<Uint8Array>('calls', { ttl: '1h', backups: 0 })
+const cache = mesh.cache<Uint8Array>('calls', { ttl: '1h', backups: 0, near: false })
 process.on('message', async (order: Blocking | { readonly measure: true }) => {
   if ('measure' in order) {
     process.send?.(await callTimes())
@@ -64,7 +64,7 @@ async function startMember(): Promise<Mesh> {
 async function callTimes(): Promise<CallTimes> {
   const keys = Array.from({ length: KEYS }, (_, i) => `key-${i}`)
   await cache.setMany(keys.map(key => [key, new Uint8Array(200)] as const))
-  const entries = await Promise.all(keys.map(key => cache.getEntry(key, { from: 'primary' })))
+  const entries = await Promise.all(keys.map(key => cache.getEntry(key)))
   const isLocal = (_: string, i: number): boolean => entries[i]?.from === 'local'
   const local = keys.filter(isLocal)
   const remote = keys.filter((key, i) => !isLocal(key, i))
@@ -73,7 +73,7 @@ async function callTimes(): Promise<CallTimes> {
 
 async function timeOf(calls: Cache<Uint8Array>, keys: readonly string[]): Promise<number> {
   const beganMs = performance.now()
-  for (const key of keys) await calls.get(key, { from: 'primary' })
+  for (const key of keys) await calls.get(key)
   return ((performance.now() - beganMs) * 1_000) / keys.length
 }
 

@@ -4,28 +4,24 @@
  *
  * The processes import the built package, as applications do. Its speed differs from that of the modules in `lib`.
  *
- *     npm run bench -- calls                                everything, 20 minutes
- *     npm run bench -- calls --only get,many --rounds 9
+ *     npm run bench -- calls                                everything, 10 minutes
+ *     npm run bench -- calls --only tls,near --rounds 9
  *     npm run bench -- calls --quick --json bench.json
  */
 import { writeFileSync } from 'node:fs'
-import { availableParallelism, cpus, loadavg } from 'node:os'
 import { benchOptions } from './options.ts'
 import { Processes } from './processes.ts'
-import { jsonOf, printLine, type SectionReport, tableOf } from './report.ts'
+import { jsonOf, machineLine, printLine, type SectionReport, tableOf } from './report.ts'
 import { measured } from './sections.ts'
 
 const options = benchOptions()
 
-const cpu = cpus()[0]?.model.trim() ?? 'unknown'
-const loadBefore = Number(loadavg()[0]?.toFixed(2))
-const machine = { node: process.version, cpu, cores: availableParallelism(), loadBefore }
-printLine(`Node ${machine.node}, ${machine.cores} cores, ${machine.cpu}; load before: ${machine.loadBefore}`)
+const machine = machineLine()
+printLine(machine)
 printLine(
-  `Medians of ${options.rounds} interleaved rounds of ${options.sliceMs} ms. Client and server are two processes of this machine.`
+  `Medians of ${options.rounds} interleaved rounds of ${options.sliceMs} ms. All processes run on this machine.`
 )
-printLine(`A value over the network has ${options.valueBytes} bytes.`)
-printLine('The links of cachemesh are encrypted, except by a socket file. Those of the others are bare TCP.')
+printLine(`A value over the network has about ${options.valueBytes} bytes.`)
 
 const processes = new Processes()
 const leftOut: string[] = []

@@ -6,18 +6,33 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { type Contender, type ContenderPlan, contender } from './contenders.ts'
 import { quantile } from './rounds.ts'
 import './steady.ts'
+import { parsed, product } from './workload.ts'
 
-export const KEYS = 1_000
+/** The number of distinct values. It is prime, so a key rarely gets the value that it has already. */
+const VALUES = 251
+/** A prime step through the keys visits all of them, in another order than that of the store. */
+const KEY_STEP = 7_919
 const LATENCIES_MAX = 1 << 17
 /** The number of calls between two looks at the clock, if such a look takes longer than a call. */
 const CALLS_PER_CLOCK_READ = 32
 
-export type ValueKind = 'buffer' | 'object'
+/** A product has at least `bytes` as JSON, and a small object about 100. */
+export interface Filling {
+  readonly keys: number
+  readonly value: keyof typeof VALUE_KINDS
+  readonly bytes: number
+}
+
+const VALUE_KINDS = {
+  buffer: (_: number, bytes: number) => Buffer.alloc(bytes, 7),
+  small: smallObject,
+  product: paddedProduct
+}
 
 export type Operation = 'get' | 'many' | 'set' | 'setNew' | 'setMany' | 'load'
 
 export type Order =
-  | { readonly do: 'fill'; readonly value: ValueKind; readonly bytes: number }
+  | ({ readonly do: 'fill' } & Filling)
   | { readonly do: 'setNew'; readonly count: number }
   | {
       readonly do: 'run'
@@ -44,15 +59,16 @@ export interface Slice {
 
 export type Answer = { readonly slice: Slice } | { readonly done: true } | { readonly error: string }
 
-const keys = Array.from({ length: KEYS }, (_, i) => `product:${String(i).padStart(6, '0')}`)
 const KEYS_AT_ONCE = 100
 
 class Client {
   readonly #contender: Contender
-  #value: unknown
-  #next = 0
-  #batches = 0
-  readonly #load = async (): Promise<unknown> => this.#value
+  #keys: readonly string[] = []
+  #values: readonly unknown[] = []
+  #keyIndex = 0
+  #valueIndex = 0
+  #newKeys = 0
+  readonly #load = async (): Promise<unknown> => this.#value()
 
   constructor(contender: Contender) {
     this.#contender = contender
@@ -73,9 +89,11 @@ class Client {
     }
   }
 
-  async #fill({ value, bytes }: Order & { do: 'fill' }): Promise<Answer> {
-    this.#value = value === 'buffer' ? Buffer.alloc(bytes, 7) : product(0)
-    for (const [i, key] of keys.entries()) await this.#contender.set(key, value === 'buffer' ? this.#value : product(i))
+  async #fill({ keys, value, bytes }: Filling): Promise<Answer> {
+    this.#keys = Array.from({ length: keys }, (_, i) => `product:${String(i).padStart(6, '0')}`)
+    this.#values = Array.from({ length: VALUES }, (_, i) => VALUE_KINDS[value](i, bytes))
+    for (let i = 0; i < keys; i += KEYS_AT_ONCE)
+      await Promise.all(this.#keys.slice(i, i + KEYS_AT_ONCE).map(key => this.#contender.set(key, this.#value())))
     return { done: true }
   }
 
@@ -86,7 +104,7 @@ class Client {
   }
 
   async #run({ operation, callers, ms, untimed = false, everyMs = 0 }: Order & { do: 'run' }): Promise<Slice> {
-    await this.#contender.prepare?.(keys)
+    await this.#contender.prepare?.(this.#keys)
     const latencies = new Float64Array(LATENCIES_MAX)
     const tally = { calls: 0 }
     const cpu = process.cpuUsage()
@@ -145,15 +163,14 @@ class Client {
 
   async #call(operation: Operation): Promise<void> {
     if (operation === 'get') return check(await this.#contender.get(this.#key()))
-    if (operation === 'load') return check(await this.#contender.load?.(`missing:${this.#next++}`, this.#load))
+    if (operation === 'load') return check(await this.#contender.load?.(`missing:${this.#newKeys++}`, this.#load))
     if (operation === 'set' || operation === 'setNew') {
-      await this.#contender.set(operation === 'set' ? this.#key() : `new:${this.#next++}`, this.#value)
+      await this.#contender.set(operation === 'set' ? this.#key() : `new:${this.#newKeys++}`, this.#value())
       return
     }
-    const from = (this.#batches++ * KEYS_AT_ONCE) % KEYS
-    const batch = keys.slice(from, from + KEYS_AT_ONCE)
+    const batch = Array.from({ length: KEYS_AT_ONCE }, () => this.#key())
     if (operation === 'setMany') {
-      await this.#contender.setMany?.(batch, this.#value)
+      await this.#contender.setMany?.(batch.map(key => [key, this.#value()]))
       return
     }
     const values = await this.#contender.getMany(batch)
@@ -174,11 +191,22 @@ class Client {
   }
 
   #key(): string {
-    return keys[this.#next++ % KEYS] as string
+    this.#keyIndex = (this.#keyIndex + KEY_STEP) % this.#keys.length
+    return this.#keys[this.#keyIndex] as string
+  }
+
+  #value(): unknown {
+    return this.#values[this.#valueIndex++ % VALUES]
   }
 }
 
-function product(i: number): object {
+function paddedProduct(i: number, bytes: number): object {
+  const value = product(i, i)
+  const missingBytes = Math.max(0, bytes - JSON.stringify(value).length)
+  return parsed({ ...value, description: value.description + 'x'.repeat(missingBytes) })
+}
+
+function smallObject(i: number): object {
   const stock = { berlin: 7, oslo: 0 }
   return { id: i, name: `Espresso machine ${i}`, price: 249.5, currency: 'EUR', stock, tags: ['kitchen', 'coffee'] }
 }

@@ -1,19 +1,19 @@
 /**
- * The contenders, each with the code that its users would write. Each has one client object with default options, and
- * one connection to its own server on loopback. Values are Buffers.
+ * The contenders of `npm run bench -- calls`, each with the code that its users would write. Each has one client object,
+ * and its own servers on this machine. Every value that crosses a link has a TTL.
  */
 import { BentoCache, bentostore } from 'bentocache'
 import { memoryDriver } from 'bentocache/drivers/memory'
 import { createMesh } from 'cachemesh'
 import { Redis } from 'ioredis'
 import { LRUCache } from 'lru-cache'
-import memjs from 'memjs'
 import { defaultCodec } from '../../lib/base/codec/values.ts'
+import { discoveryOf } from './discovery.ts'
 import { EchoClient } from './echo.ts'
-import { type Copying, cacheOptions, discoveryOf } from './mesh-options.ts'
 
+const TTL_S = 3_600
 /** Each load stores a new key, so the values must expire soon. */
-const LOADED_TTL_S = 2
+const LOADED_TTL_S = 1
 const LOADED_TTL = `${LOADED_TTL_S}s` as const
 
 export interface Contender {
@@ -23,15 +23,25 @@ export interface Contender {
   getMany(keys: readonly string[]): Promise<readonly unknown[]>
   set(key: string, value: unknown): Promise<unknown>
   /** Missing if the contender has no call for many keys. */
-  setMany?(keys: readonly string[], value: unknown): Promise<unknown>
+  setMany?(entries: readonly (readonly [string, unknown])[]): Promise<unknown>
   /** Finds no value, so it calls the origin and stores the result. */
   load?(key: string, origin: () => Promise<unknown>): Promise<unknown>
   /** Throws if the calls were not answered in the way that is measured. */
   verify?(): void
-  /** Called before each slice, because a near entry expires after two seconds. */
+  /** Called before each slice, because the near copies may have ended while other contenders ran. */
   prepare?(keys: readonly string[]): Promise<void>
   close(): Promise<void>
 }
+
+/** How values are read from near copies. */
+export interface NearReads {
+  readonly call: 'get' | 'peek'
+  readonly values: 'copy' | 'frozen'
+}
+
+type RedisConnection =
+  | { readonly path: string }
+  | { readonly host: string; readonly port: number; readonly tls?: { readonly rejectUnauthorized: boolean } }
 
 export type ContenderPlan =
   | {
@@ -39,15 +49,14 @@ export type ContenderPlan =
       readonly name: string
       readonly secret: string
       readonly dataMembers: readonly string[]
-      readonly copying: Copying
+      readonly backups: number
       readonly cache: string
-      /** How values are read from the near cache. If undefined, all reads go to the primary. */
-      readonly near?: 'get' | 'peek' | undefined
+      /** If undefined, the cache has `near: false`, and all reads go to the primary. */
+      readonly near?: NearReads
       readonly bySocketFile?: boolean
     }
-  | { readonly kind: 'redis'; readonly at: number | string; readonly autoPipelining: boolean }
-  | { readonly kind: 'memcached'; readonly port: number }
-  | { readonly kind: 'echo'; readonly ports: readonly number[]; readonly isEncrypted: boolean }
+  | { readonly kind: 'redis'; readonly connection: RedisConnection }
+  | { readonly kind: 'echo'; readonly ports: readonly number[] }
   | { readonly kind: 'own' | 'lru' | 'lruAwaited' | 'lruBytes' | 'bentocache' }
 
 export function contender(plan: ContenderPlan): Promise<Contender> {
@@ -55,11 +64,9 @@ export function contender(plan: ContenderPlan): Promise<Contender> {
     case 'cachemesh':
       return remoteMesh(plan)
     case 'redis':
-      return redis(plan.at, plan.autoPipelining)
-    case 'memcached':
-      return memcached(plan.port)
+      return redis(plan.connection)
     case 'echo':
-      return echo(plan.ports, plan.isEncrypted)
+      return echo(plan.ports)
     case 'own':
       return ownMesh()
     case 'lru':
@@ -73,23 +80,24 @@ export function contender(plan: ContenderPlan): Promise<Contender> {
   }
 }
 
-/** A member of weight 0 in a mesh with data members, so each of its reads goes over the network. */
+/** A member of weight 0 in a mesh with data members, so it is the primary of no key. */
 async function remoteMesh(plan: ContenderPlan & { kind: 'cachemesh' }): Promise<Contender> {
-  const { name, secret, dataMembers, copying, near, cache: cacheName, bySocketFile } = plan
+  const { name, secret, dataMembers, backups, near, cache: cacheName, bySocketFile } = plan
   const discovery = discoveryOf(dataMembers, bySocketFile)
   const mesh = await createMesh({ name, secret, listen: '127.0.0.1:0', weight: 0, discovery, log: false })
-  const cache = mesh.cache<unknown>(cacheName, cacheOptions(copying, near !== undefined))
+  const reads = near === undefined ? { near: false } : { values: near.values }
+  const cache = mesh.cache<unknown>(cacheName, { ttl: `${TTL_S}s`, backups, ...reads })
   await mesh.ready({ members: dataMembers.length + 1, timeout: '20s' })
   let loads = 0
   return {
-    getNow: near === 'peek' ? key => cache.peek(key) : undefined,
+    getNow: near?.call === 'peek' ? key => cache.peek(key) : undefined,
     async prepare(keys) {
-      if (near !== undefined) await Promise.all(keys.map(key => cache.get(key, { from: 'primary' })))
+      if (near !== undefined) await Promise.all(keys.map(key => cache.get(key)))
     },
     get: key => cache.get(key),
     getMany: keys => cache.getMany(keys),
     set: (key, value) => cache.set(key, value),
-    setMany: (keys, value) => cache.setMany(keys.map(key => [key, value])),
+    setMany: entries => cache.setMany(entries),
     load(key, origin) {
       loads++
       return cache.getOrSet(key, origin, { ttl: LOADED_TTL })
@@ -97,9 +105,7 @@ async function remoteMesh(plan: ContenderPlan & { kind: 'cachemesh' }): Promise<
     verify() {
       if (mesh.stats().readsLoadTotal !== loads) throw new Error('the loader has not answered exactly the missing keys')
       const { readsLocalTotal, readsMissTotal, readsNearTotal } = mesh.stats()
-      // By default, a process keeps hot keys near. No key is hot here, because all are read equally often.
-      if (readsLocalTotal + readsMissTotal + (near === undefined ? readsNearTotal : 0) > 0)
-        throw new Error('some reads were not answered by another process')
+      if (readsLocalTotal + readsMissTotal > 0) throw new Error('some values did not come from another process')
       if (near !== undefined && readsNearTotal === 0) throw new Error('the near cache has answered no read')
     },
     close: async () => {
@@ -108,41 +114,33 @@ async function remoteMesh(plan: ContenderPlan & { kind: 'cachemesh' }): Promise<
   }
 }
 
-/** `at` is a port of this machine, or the path of a Unix socket. */
-async function redis(at: number | string, enableAutoPipelining: boolean): Promise<Contender> {
-  const address = typeof at === 'number' ? { port: at, host: '127.0.0.1' } : { path: at }
-  const client = new Redis({ ...address, enableAutoPipelining })
+/** Values are stored as JSON, so that callers get objects, as from a mesh. */
+async function redis(connection: RedisConnection): Promise<Contender> {
+  const client = new Redis(connection)
   await client.ping()
+  const decode = (json: string | null): unknown => (json === null ? undefined : JSON.parse(json))
   return {
-    get: key => client.getBuffer(key),
-    getMany: keys => client.mgetBuffer([...keys]),
-    set: (key, value) => client.set(key, value as Buffer),
-    setMany: (keys, value) => client.mset(keys.flatMap(key => [key, value as Buffer])),
+    get: async key => decode(await client.get(key)),
+    getMany: async keys => (await client.mget([...keys])).map(decode),
+    set: (key, value) => client.set(key, JSON.stringify(value), 'EX', TTL_S),
+    // MSET cannot set a TTL, so a cache needs a pipeline.
+    setMany: entries =>
+      entries
+        .reduce((line, [key, value]) => line.set(key, JSON.stringify(value), 'EX', TTL_S), client.pipeline())
+        .exec(),
     async load(key, origin) {
-      if ((await client.getBuffer(key)) !== null) throw new Error('a key that was never set has a value')
+      if ((await client.get(key)) !== null) throw new Error('a key that was never set has a value')
       const value = await origin()
-      await client.set(key, value as Buffer, 'EX', LOADED_TTL_S)
+      await client.set(key, JSON.stringify(value), 'EX', LOADED_TTL_S)
       return value
     },
     close: async () => client.disconnect()
   }
 }
 
-async function memcached(port: number): Promise<Contender> {
-  // A busy machine would miss the default deadline of half a second.
-  const client = memjs.Client.create(`127.0.0.1:${port}`, { timeout: 10, retries: 0 })
-  const get = async (key: string): Promise<unknown> => (await client.get(key)).value
-  return {
-    get,
-    getMany: keys => Promise.all(keys.map(get)),
-    set: (key, value) => client.set(key, value as Buffer, {}),
-    close: async () => client.close()
-  }
-}
-
 /** The keys are spread over the servers, as a mesh spreads them over its members. */
-async function echo(ports: readonly number[], isEncrypted: boolean): Promise<Contender> {
-  const clients = await Promise.all(ports.map(port => EchoClient.open(port, isEncrypted)))
+async function echo(ports: readonly number[]): Promise<Contender> {
+  const clients = await Promise.all(ports.map(port => EchoClient.open(port)))
   const clientOf = (key: string): EchoClient => {
     const hash = Math.imul(Number(key.slice(-6)) + 1, 0x9e3779b1) >>> 16
     return clients[hash % clients.length] as EchoClient
@@ -185,7 +183,7 @@ async function awaitedLru(): Promise<Contender> {
   return { ...(await lru()), getNow: undefined }
 }
 
-/** Only its memory layer. All callers get the same object, as from lru-cache and from the near cache. */
+/** Only its memory layer. All callers get the same object, as from lru-cache. */
 async function bentocache(): Promise<Contender> {
   const memory = memoryDriver({ maxItems: 100_000, serialize: false })
   const cache = new BentoCache({ default: 'memory', stores: { memory: bentostore().useL1Layer(memory) } })

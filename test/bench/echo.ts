@@ -1,18 +1,14 @@
 /**
  * The echo sends the same bytes over a bare connection, without a map or placement. So it shows the limit of Node on this
- * machine, for TCP alone and for TLS. A request has a number, a length and a key. The answer has the number, a length and the value.
+ * machine. A request has a number, a length and a key. The answer has the number, a length and the value.
  * The requests of one turn leave in one write, and so do the answers to one read.
  */
 import { once } from 'node:events'
 import { type AddressInfo, connect, createServer, type Server, type Socket } from 'node:net'
-import { connect as connectTls, createServer as createTlsServer } from 'node:tls'
 
 const HEADER_BYTES = 8
-/** As in the links of cachemesh. */
-const TLS = { minVersion: 'TLSv1.3', ciphers: 'TLS_AES_128_GCM_SHA256' } as const
-const KEY = Buffer.alloc(32, 1)
 
-export async function startEcho(valueBytes: number, isEncrypted = false): Promise<{ port: number; server: Server }> {
+export async function startEcho(valueBytes: number): Promise<{ port: number; server: Server }> {
   const value = Buffer.alloc(valueBytes, 7)
   const answer = (socket: Socket): void => {
     socket.setNoDelay(true)
@@ -24,7 +20,7 @@ export async function startEcho(valueBytes: number, isEncrypted = false): Promis
       if (answers.length > 0) socket.write(Buffer.concat(answers))
     })
   }
-  const server = isEncrypted ? createTlsServer({ ...TLS, pskCallback: () => KEY }, answer) : createServer(answer)
+  const server = createServer(answer)
   server.listen(0, '127.0.0.1')
   await once(server, 'listening')
   return { port: (server.address() as AddressInfo).port, server }
@@ -47,20 +43,16 @@ export class EchoClient {
     )
   }
 
-  static async open(port: number, isEncrypted = false): Promise<EchoClient> {
-    const raw = connect(port, '127.0.0.1')
-    raw.setNoDelay(true)
-    await once(raw, 'connect')
-    if (!isEncrypted) return new EchoClient(raw)
-    const pskCallback = () => ({ psk: KEY, identity: 'echo' })
-    const socket = connectTls({ ...TLS, socket: raw, pskCallback, checkServerIdentity: () => undefined })
-    await once(socket, 'secureConnect')
+  static async open(port: number): Promise<EchoClient> {
+    const socket = connect(port, '127.0.0.1')
+    socket.setNoDelay(true)
+    await once(socket, 'connect')
     return new EchoClient(socket)
   }
 
   get(key: string): Promise<Buffer> {
     const number = ++this.#lastNumber
-    if (this.#outgoing.length === 0) queueMicrotask(() => process.nextTick(() => this.#waitForBackups()))
+    if (this.#outgoing.length === 0) queueMicrotask(() => process.nextTick(() => this.#flush()))
     const body = Buffer.from(key, 'latin1')
     this.#outgoing.push(headerOf(number, body.length), body)
     return new Promise(resolve => this.#waiting.set(number, resolve))
@@ -70,7 +62,7 @@ export class EchoClient {
     this.#socket.destroy()
   }
 
-  #waitForBackups(): void {
+  #flush(): void {
     this.#socket.write(Buffer.concat(this.#outgoing))
     this.#outgoing = []
   }

@@ -5,7 +5,8 @@ import { join } from 'node:path'
 import { exitOnSignals, refuse } from '../support/command-line.ts'
 
 const BENCHMARKS: Record<string, { readonly about: string; readonly nodeFlags?: readonly string[] }> = {
-  calls: { about: 'throughput and latency of single calls, beside Redis and other caches' },
+  app: { about: 'CPU time, latency and stale reads of a whole application, beside Redis and other caches' },
+  calls: { about: 'throughput and latency of single calls, beside Redis' },
   busy: { about: 'latency while the other processes are busy with their own work' },
   store: { about: 'hit ratio of the eviction policy, beside LRU' },
   copies: { about: 'what callers notice when processes crash, pause, restart or join' },

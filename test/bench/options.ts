@@ -1,27 +1,14 @@
 /** The options of `npm run bench -- calls`. */
 import { commandLine, namesOption, numberOption } from '../support/command-line.ts'
 
-const SECTIONS = [
-  'get',
-  'many',
-  'set',
-  'full',
-  'load',
-  'members',
-  'local',
-  'near',
-  'memory',
-  'start',
-  'redis',
-  'pipelines'
-] as const
+const SECTIONS = ['tls', 'socket', 'members', 'local', 'near', 'memory', 'start', 'redis', 'pipelines'] as const
 export type Section = (typeof SECTIONS)[number]
 
 export interface BenchOptions {
   readonly rounds: number
   /** How long each contender runs in each round. */
   readonly sliceMs: number
-  /** The size of a value in the sections `get`, `many`, `set`, `full`, `load` and `members`. */
+  /** The size of a value in the sections `tls`, `socket` and `members`. */
   readonly valueBytes: number
   readonly sections: readonly Section[]
   /** Entries of the memory section. */
@@ -31,11 +18,11 @@ export interface BenchOptions {
 
 /** With fewer rounds, the median would be mostly noise. */
 const ROUNDS = { min: 5, max: 1_000 }
-/** `getMany` and `setMany` move a hundred values in one call. */
-const VALUE_BYTES = { min: 1, max: 100_000 }
+/** A product is no smaller, and `getMany` and `setMany` move a hundred values in one call. */
+const VALUE_BYTES = { min: 1_000, max: 100_000 }
 const USAGE =
   `Known are --rounds N (${ROUNDS.min} or more), --only NAME[,NAME] (${SECTIONS.join(', ')}), ` +
-  `--bytes N (of a value, up to ${VALUE_BYTES.max}), ` +
+  `--bytes N (of a value, ${VALUE_BYTES.min} to ${VALUE_BYTES.max}), ` +
   '--quick (short slices and a small memory section) and --json FILE.'
 
 export function benchOptions(): BenchOptions {
@@ -43,7 +30,7 @@ export function benchOptions(): BenchOptions {
     {
       rounds: { type: 'string', default: `${ROUNDS.min}` },
       only: { type: 'string' },
-      bytes: { type: 'string', default: '1024' },
+      bytes: { type: 'string', default: `${VALUE_BYTES.min}` },
       quick: { type: 'boolean', default: false },
       json: { type: 'string' }
     },

@@ -41,6 +41,7 @@ export class Processes {
     const child = fork(join(import.meta.dirname, `${name}.js`), [JSON.stringify(plan)], {
       env: this.#env(),
       execArgv: [...execArgv],
+      serialization: 'advanced',
       stdio: ['ignore', 'inherit', 'inherit', 'ipc']
     })
     this.#watch(child)

@@ -1,4 +1,5 @@
 /** The results as tables for people and as JSON for programs. */
+import { availableParallelism, cpus, loadavg } from 'node:os'
 import { median, ratioOf } from './rounds.ts'
 
 /** The figures of one contender in one case. Each label has a value for each round. */
@@ -23,6 +24,12 @@ export interface SectionReport {
 
 export function printLine(line = ''): void {
   process.stdout.write(`${line}\n`)
+}
+
+/** What a reader needs to know about the machine to judge the figures. */
+export function machineLine(): string {
+  const cpu = cpus()[0]?.model.trim() ?? 'unknown'
+  return `Node ${process.version}, ${availableParallelism()} cores, ${cpu}; load before: ${loadavg()[0]?.toFixed(2)}`
 }
 
 export function tableOf({ title, compared, rows }: Case): string {
@@ -62,7 +69,7 @@ export function jsonOf(reports: readonly SectionReport[], about: object): string
 /** Rounds to three digits. One run is not exact enough for more. */
 function short(value: number): string {
   if (!Number.isFinite(value)) return ''
-  if (Math.abs(value) >= 100) return Math.round(value).toLocaleString('en')
+  if (value === 0 || Math.abs(value) >= 100) return Math.round(value).toLocaleString('en')
   return value.toPrecision(3)
 }
 

@@ -3,23 +3,35 @@
 import { join } from 'node:path'
 import type { Operation } from './client.ts'
 import { Field } from './field.ts'
-import { NO_COPIES, ONE_BACKUP } from './mesh-options.ts'
 import type { BenchOptions, Section } from './options.ts'
 import type { Processes } from './processes.ts'
 import { PIPELINES, REDIS_WORK, RedisLoad } from './redis-load.ts'
+import type { Link } from './redis-server.ts'
 import type { Case, SectionReport } from './report.ts'
 import { interleaved } from './rounds.ts'
 import type { Listening } from './server.ts'
 import type { Started, StartPlan } from './start.ts'
 import type { Holder, WeighPlan, Weight } from './weigh.ts'
 
-const CALLERS = [1, 16, 64, 256]
 const MEMBERS = 12
-const BY_SOCKET_FILE = '  by a socket file'
-const FULL_MIB = 32
+/** The memory of each server. Only the last case of a section fills it. */
+const SERVER_BYTES = 48 * 2 ** 20
+/** The size of all values that remote calls read and overwrite: 10,000 keys by default. */
+const DATA_BYTES = 10_000_000
+const FEW_KEYS = 1_000
 /** A value takes more memory than this beside its own bytes, in each contender. */
 const ENTRY_BYTES_MIN = 64
 const WEIGH_MS_MAX = 600_000
+
+const REMOTE_CALLS: readonly (readonly [title: string, operation: Operation, callers: number])[] = [
+  ['get, 64 callers', 'get', 64],
+  ['get, 1 caller', 'get', 1],
+  ['getMany of 100 keys, 1 caller', 'many', 1],
+  ['set, 64 callers', 'set', 64],
+  ['set, 1 caller', 'set', 1],
+  ['setMany of 100 keys, 1 caller', 'setMany', 1],
+  ['miss and load, 64 callers', 'load', 64]
+]
 
 type Measured = { cases: Case[]; notes?: string[] }
 
@@ -27,79 +39,26 @@ export const measures: Record<
   Section,
   { about: string; measure(options: BenchOptions, field: Field): Promise<Measured> }
 > = {
-  get: {
+  tls: {
     about:
-      'get from another process. cachemesh has an encrypted link, and all others have bare TCP. By a socket ' +
-      'file, as between processes of one host, the link of cachemesh is not encrypted. ' +
-      'The echo sends the same bytes without a cache, and shows what Node can do on this machine.',
-    async measure(options, field) {
-      await remoteField(field, options)
-      await field.fill({ value: 'buffer', bytes: options.valueBytes })
-      return { cases: await byCallers(CALLERS, 'get', options, field) }
-    }
+      'remote calls over TLS, with nested objects. A caller without keys or near copies asks two members with one ' +
+      'backup, or Redis with one replica. A miss of Redis is a GET and a SET without a lock.',
+    measure: (options, field) => remoteCalls('tls', options, field)
   },
-  many: {
-    about: '100 keys in one call: getMany. memjs has no such call, and makes 100 gets at once.',
-    async measure(options, field) {
-      await remoteField(field, options)
-      await field.fill({ value: 'buffer', bytes: options.valueBytes })
-      return { cases: await byCallers([1, 16], 'many', options, field) }
-    }
-  },
-  set: {
-    about:
-      'set in another process, which answers when the value is stored, and setMany of 100 keys. By default, a third ' +
-      'process gets a backup.',
-    async measure(options, field) {
-      await field.mesh('cachemesh', 2, ONE_BACKUP)
-      await field.mesh(BY_SOCKET_FILE, 2, ONE_BACKUP, true)
-      await field.mesh('  that waits for the backup', 2, { ...ONE_BACKUP, backupAcks: 1 })
-      await field.mesh('  without a backup', 1)
-      await field.mesh('  without one, by a socket file', 1, NO_COPIES, true)
-      await field.redisAndMemcached()
-      await field.fill({ value: 'buffer', bytes: options.valueBytes })
-      const single = await byCallers([1, 64], 'set', options, field)
-      const names = field.names.filter(name => !name.startsWith('memcached'))
-      const rows = await field.measure(names, options.rounds, { operation: 'setMany', callers: 1, ms: options.sliceMs })
-      return { cases: [...single, { title: '1 caller that writes 100 keys at once', compared: 'calls/s', rows }] }
-    }
-  },
-  full: {
-    about:
-      `set of new keys when each server has filled its ${FULL_MIB} MiB, so that each write evicts a value. Redis ` +
-      'evicts by allkeys-lru.',
-    async measure(options, field) {
-      await field.limitMemory(FULL_MIB * 2 ** 20)
-      await field.mesh('cachemesh', 2, ONE_BACKUP)
-      await field.mesh(BY_SOCKET_FILE, 2, ONE_BACKUP, true)
-      await field.mesh('  without a backup', 1)
-      await field.redis()
-      await field.fill({ value: 'buffer', bytes: options.valueBytes })
-      await field.setNew((FULL_MIB * 2 ** 20) / (options.valueBytes + ENTRY_BYTES_MIN))
-      return { cases: await byCallers([1, 64], 'setNew', options, field) }
-    }
-  },
-  load: {
-    about:
-      'getOrSet of a missing key, with an origin that answers at once, and the default backup. ioredis makes a GET ' +
-      'and a SET. It takes no lock, so several callers may load one key.',
-    async measure(options, field) {
-      await field.mesh('cachemesh', 2, ONE_BACKUP)
-      await field.mesh(BY_SOCKET_FILE, 2, ONE_BACKUP, true)
-      await field.redis()
-      await field.fill({ value: 'buffer', bytes: options.valueBytes })
-      return { cases: await byCallers([1, 64], 'load', options, field) }
-    }
+  socket: {
+    about: 'remote calls as in the section tls, but over socket files, as between the processes of one host.',
+    measure: (options, field) => remoteCalls('socket', options, field)
   },
   members: {
     about:
       `get with 64 callers in a mesh of ${MEMBERS} members, beside a bare TCP echo in as many processes. Each ` +
       'process gets only a few calls at once.',
-    async measure(options, field) {
-      await field.mesh('cachemesh', MEMBERS - 1)
-      await field.echo('bare TCP echo', options.valueBytes, MEMBERS - 1)
-      await field.fill({ value: 'buffer', bytes: options.valueBytes })
-      return { cases: await byCallers([64], 'get', options, field) }
+    async measure({ valueBytes, rounds, sliceMs }, field) {
+      await field.mesh('cachemesh', { members: MEMBERS - 1, backups: 0, link: 'tls', memoryBytes: SERVER_BYTES })
+      await field.echo('bare TCP echo', valueBytes, MEMBERS - 1)
+      await field.fill({ keys: FEW_KEYS, value: 'buffer', bytes: valueBytes })
+      const rows = await field.measure(field.names, rounds, { operation: 'get', callers: 64, ms: sliceMs })
+      return { cases: [{ title: '64 callers', compared: 'calls/s', rows }] }
     }
   },
   local: {
@@ -113,40 +72,30 @@ export const measures: Record<
       const cases: Case[] = []
       for (const [title, value] of [
         ['a Buffer of 100 bytes', 'buffer'],
-        ['a small object', 'object']
+        ['a small object', 'small']
       ] as const) {
-        await field.fill({ value, bytes: 100 })
-        for (const callers of [1, 64]) {
-          const work = { operation: 'get', callers, ms: options.sliceMs, untimed: true } as const
-          const rows = await field.measure(field.names, options.rounds, work)
-          cases.push({ title: `${title}, ${inWords(callers)}`, compared: 'calls/s', rows })
-        }
+        await field.fill({ keys: FEW_KEYS, value, bytes: 100 })
+        cases.push(await readsInProcess(title, options, field))
       }
       return { cases }
     }
   },
   near: {
     about:
-      'values of another process, read again from the near cache, beside the memory layer of bentocache ' +
-      '({ serialize: false }) and lru-cache, which never checks whether a value has changed elsewhere. All return the ' +
-      'same object to all callers. "awaited" means a call in an async function.',
+      'values of another process, read from near copies, beside the memory layer of bentocache ({ serialize: false }) ' +
+      'and lru-cache, which never checks whether a value has changed elsewhere. By default, cachemesh decodes a copy ' +
+      'for each caller. All others return the same object to all. "awaited" means a call in an async function.',
     async measure(options, field) {
-      await field.near({ 'cachemesh, await get': 'get', 'cachemesh, peek': 'peek' })
+      await field.near({
+        'cachemesh, await get': { call: 'get', values: 'copy' },
+        "  with values: 'frozen'": { call: 'get', values: 'frozen' },
+        '  the same by peek': { call: 'peek', values: 'frozen' }
+      })
       await field.add('bentocache', { kind: 'bentocache' })
       await field.add('lru-cache, awaited', { kind: 'lruAwaited' })
       await field.add('lru-cache', { kind: 'lru' })
-      await field.fill({ value: 'object', bytes: 100 })
-      const cases: Case[] = []
-      for (const [mode, names] of [
-        ['with a promise', ['cachemesh, await get', 'bentocache', 'lru-cache, awaited']],
-        ['without a promise', ['cachemesh, peek', 'lru-cache']]
-      ] as const)
-        for (const callers of mode === 'without a promise' ? [1] : [1, 64]) {
-          const work = { operation: 'get', callers, ms: options.sliceMs, untimed: true } as const
-          const rows = await field.measure(names, options.rounds, work)
-          cases.push({ title: `a small object ${mode}, ${inWords(callers)}`, compared: 'calls/s', rows })
-        }
-      return { cases }
+      await field.fill({ keys: FEW_KEYS, value: 'small', bytes: 100 })
+      return { cases: [await readsInProcess('a small object', options, field)] }
     }
   },
   memory: {
@@ -172,37 +121,32 @@ export async function measured(
   leftOut: string[]
 ): Promise<SectionReport> {
   const { about, measure } = measures[section]
-  const field = await Field.open(processes)
-  leftOut.push(...field.leftOut.filter(line => !leftOut.includes(line)))
+  const field = new Field(processes)
   const { cases, notes = [] } = await measure(options, field)
+  leftOut.push(...field.leftOut.filter(line => !leftOut.includes(line)))
   await field.close()
   return { section, about, cases, notes }
 }
 
-async function remoteField(field: Field, { valueBytes }: BenchOptions): Promise<void> {
-  await field.mesh('cachemesh', 1)
-  await field.mesh(BY_SOCKET_FILE, 1, NO_COPIES, true)
-  await field.redisAndMemcached()
-  await field.echo('bare TCP echo', valueBytes)
-  await field.echo('  by TLS', valueBytes, 1, true)
-}
-
-async function byCallers(
-  counts: readonly number[],
-  operation: Operation,
-  options: BenchOptions,
-  field: Field
-): Promise<Case[]> {
-  const cases: Case[] = []
-  for (const callers of counts) {
-    const rows = await field.measure(field.names, options.rounds, { operation, callers, ms: options.sliceMs })
-    cases.push({ title: inWords(callers), compared: 'calls/s', rows })
+/** Both sides get the same values, the same kind of link, and a second copy of each value in another process. */
+async function remoteCalls(link: Link, { valueBytes, rounds, sliceMs }: BenchOptions, field: Field): Promise<Measured> {
+  await field.mesh('cachemesh', { members: 2, backups: 1, link, memoryBytes: SERVER_BYTES })
+  await field.replicatedRedis('Redis with a replica', link, SERVER_BYTES)
+  await field.fill({ keys: Math.floor(DATA_BYTES / valueBytes), value: 'product', bytes: valueBytes })
+  const caseOf = async (title: string, operation: Operation, callers: number): Promise<Case> => {
+    const rows = await field.measure(field.names, rounds, { operation, callers, ms: sliceMs })
+    return { title, compared: 'calls/s', rows }
   }
-  return cases
+  const cases: Case[] = []
+  for (const call of REMOTE_CALLS) cases.push(await caseOf(...call))
+  await field.setNew(SERVER_BYTES / (valueBytes + ENTRY_BYTES_MIN))
+  cases.push(await caseOf('set of new keys in a full cache, 64 callers', 'setNew', 64))
+  return { cases }
 }
 
-function inWords(callers: number): string {
-  return callers === 1 ? '1 caller' : `${callers} callers`
+async function readsInProcess(title: string, { rounds, sliceMs }: BenchOptions, field: Field): Promise<Case> {
+  const rows = await field.measure(field.names, rounds, { operation: 'get', callers: 1, ms: sliceMs, untimed: true })
+  return { title, compared: 'calls/s', rows }
 }
 
 async function weighAll(options: BenchOptions, field: Field): Promise<Measured> {
@@ -212,10 +156,11 @@ async function weighAll(options: BenchOptions, field: Field): Promise<Measured> 
     ['Map of Buffers', 'map'],
     ['  from the pool', 'pooled']
   ]
-  if (field.redisPort !== undefined) holders.push(['Redis', 'redis'])
+  const redis = await field.redis()
+  if (redis !== undefined) holders.push(['Redis', 'redis'])
   const rows = []
   for (const [contender, holder] of holders) {
-    const plan: WeighPlan = { holder, entries: options.entries, port: field.redisPort ?? 0 }
+    const plan: WeighPlan = { holder, entries: options.entries, port: redis?.port ?? 0 }
     const flags = ['--expose-gc', '--max-old-space-size=6000']
     const program = await field.processes.program<Weight>('weigh', plan, flags, WEIGH_MS_MAX)
     const { bytesPerEntry, rssPerEntry, collectionMs, setUs } = await program.started
@@ -237,13 +182,12 @@ async function startAll(options: BenchOptions, field: Field): Promise<Measured> 
   const { secret, processes } = field
   const plan = { kind: 'cachemesh', name: 'start', secret, runningMembers: [] } as const
   const { addresses } = await (await processes.program<Listening>('server', plan)).started
+  const redis = await field.redis()
   const plans: Record<string, StartPlan> = {
     'member that joins another': { contender: 'joining', seeds: addresses, secret },
     'member with a socket, alone': { contender: 'alone', secret },
     'member without a socket': { contender: 'solo', secret },
-    ...(field.redisPort === undefined
-      ? {}
-      : { 'ioredis, connected': { contender: 'ioredis', port: field.redisPort, secret } }),
+    ...(redis === undefined ? {} : { 'ioredis, connected': { contender: 'ioredis', port: redis.port, secret } }),
     'Node alone': { contender: 'nothing', secret }
   }
   const run = async (name: string): Promise<Started> => {
@@ -263,7 +207,8 @@ async function startAll(options: BenchOptions, field: Field): Promise<Measured> 
 /** Clients of serveRedis at this path, and of redis-server if it is installed. */
 async function loadsOf(path: string, field: Field): Promise<Map<string, RedisLoad>> {
   const loads = new Map([['serveRedis', await RedisLoad.open(path)]])
-  if (field.redisPort !== undefined) loads.set('redis-server', await RedisLoad.open(field.redisSocket))
+  const redis = await field.redis()
+  if (redis !== undefined) loads.set('redis-server', await RedisLoad.open(redis.path))
   return loads
 }
 

@@ -1,12 +1,12 @@
 /** The server process of a contender: a data member, serveRedis or the TCP echo. It sends its addresses to its parent. */
 import { createMesh } from 'cachemesh'
 import { serveRedis } from 'cachemesh/redis'
+import { discoveryOf } from './discovery.ts'
 import { startEcho } from './echo.ts'
-import { cacheOptions, discoveryOf, NO_COPIES } from './mesh-options.ts'
 import './steady.ts'
 
 export type ServerPlan =
-  | { readonly kind: 'echo'; readonly valueBytes: number; readonly isEncrypted: boolean }
+  | { readonly kind: 'echo'; readonly valueBytes: number }
   | { readonly kind: 'redis'; readonly path: string; readonly mesh?: string }
   | {
       readonly kind: 'cachemesh'
@@ -15,14 +15,14 @@ export type ServerPlan =
       /** The addresses of the data members that run already. */
       readonly runningMembers: readonly string[]
       readonly bySocketFile?: boolean
-      readonly memoryBytes?: number | undefined
+      readonly memoryBytes?: number
     }
 
 export type Listening = { readonly addresses: readonly string[] }
 
 async function listen(plan: ServerPlan): Promise<Listening> {
   if (plan.kind === 'echo') {
-    const { port } = await startEcho(plan.valueBytes, plan.isEncrypted)
+    const { port } = await startEcho(plan.valueBytes)
     return { addresses: [`127.0.0.1:${port}`] }
   }
   if (plan.kind === 'redis') {
@@ -33,8 +33,6 @@ async function listen(plan: ServerPlan): Promise<Listening> {
   const { name, secret, runningMembers, bySocketFile, memoryBytes = '512mb' } = plan
   const discovery = discoveryOf(runningMembers, bySocketFile)
   const mesh = await createMesh({ name, secret, listen: '127.0.0.1:0', discovery, memory: memoryBytes, log: false })
-  // The writer decides how many backups a value has.
-  mesh.cache('bench', cacheOptions(NO_COPIES))
   return { addresses: mesh.members.find(member => member.self)?.addresses ?? [] }
 }
 

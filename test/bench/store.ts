@@ -8,6 +8,7 @@ import { seededRandom } from '../../lib/sim/world.ts'
 import { entryBytes, type StoredRecord } from '../../lib/store/record.ts'
 import { Store } from '../../lib/store/store.ts'
 import { printLine } from './report.ts'
+import { zipf } from './workload.ts'
 
 const KEYS = 100_000
 const CACHED = 1_000
@@ -18,25 +19,8 @@ const KEY_LENGTH = 10
 /** Each call returns the number of the next key. */
 type Trace = () => number
 
-/** The key of rank r is requested in proportion to r^-skew. */
-function zipf(skew: number): Trace {
-  const random = seededRandom(`traces/${skew}`)
-  const sums = new Float64Array(KEYS)
-  let sum = 0
-  for (let rank = 0; rank < KEYS; rank++) {
-    sum += (rank + 1) ** -skew
-    sums[rank] = sum
-  }
-  return () => {
-    const at = random.float() * sum
-    let [low, high] = [0, KEYS - 1]
-    while (low < high) {
-      const middle = (low + high) >> 1
-      if ((sums[middle] as number) < at) low = middle + 1
-      else high = middle
-    }
-    return low
-  }
+function zipfTrace(skew: number): Trace {
+  return zipf(KEYS, skew, seededRandom(`traces/${skew}`))
 }
 
 /** Requests each of `keys` keys in turn, and then begins again. */
@@ -58,12 +42,12 @@ function shifting(popular: Trace): Trace {
 }
 
 const TRACES: Readonly<Record<string, () => Trace>> = {
-  'Zipf 0.7': () => zipf(0.7),
-  'Zipf 0.9': () => zipf(0.9),
-  'Zipf 1.0': () => zipf(1),
-  'Zipf 0.9, a third of them a scan': () => withScans(zipf(0.9)),
-  'Zipf 0.9, other keys in the second half': () => shifting(zipf(0.9)),
-  'Zipf 0.9, then a loop over half the capacity': () => then(zipf(0.9), inTurn(CACHED / 2)),
+  'Zipf 0.7': () => zipfTrace(0.7),
+  'Zipf 0.9': () => zipfTrace(0.9),
+  'Zipf 1.0': () => zipfTrace(1),
+  'Zipf 0.9, a third of them a scan': () => withScans(zipfTrace(0.9)),
+  'Zipf 0.9, other keys in the second half': () => shifting(zipfTrace(0.9)),
+  'Zipf 0.9, then a loop over half the capacity': () => then(zipfTrace(0.9), inTurn(CACHED / 2)),
   'sessions that fill nine tenths of the capacity': () => sessions(CACHED * 0.9),
   'sessions that need one and a half times the capacity': () => sessions(CACHED * 1.5),
   'a loop over one and a half times the capacity': () => inTurn(CACHED * 1.5),

@@ -1,0 +1,77 @@
+/** The processes of the application with one contender, as the benchmark controls them. */
+import { join } from 'node:path'
+import type { Processes, Program } from '../processes.ts'
+import { infoOf, type RedisServer, startRedis } from '../redis-server.ts'
+import { type CacheName, needsRedis } from './caches.ts'
+import { Database } from './database.ts'
+import { type Measurement, sumOf } from './figures.ts'
+import type { Log } from './log.ts'
+import type { AppOptions, Phase } from './options.ts'
+import type { Counters, Order, WorkerPlan } from './worker.ts'
+
+const ANSWER_MS_MAX = 300_000
+
+export class Application {
+  readonly #workers: readonly Program<unknown>[]
+  readonly #redis: RedisServer | undefined
+
+  private constructor(workers: readonly Program<unknown>[], redis: RedisServer | undefined) {
+    this.#workers = workers
+    this.#redis = redis
+  }
+
+  /** Resolves when the cache is warm, as in an application that has run for a while: each process has read each key. */
+  static async start(processes: Processes, cache: CacheName, options: AppOptions): Promise<Application> {
+    const { members, callers, mix } = options
+    const databasePath = join(processes.directory, 'database')
+    Database.create(databasePath, mix.keys)
+    const redis = needsRedis(cache) ? await startRedis(processes) : undefined
+    const plan = { cache, members, callers, ...mix, databasePath, redisPath: redis?.path ?? '' }
+    const workers = Array.from({ length: members }, (_, index) =>
+      processes.program('app/worker', { ...plan, index } satisfies WorkerPlan, ['--expose-gc'], ANSWER_MS_MAX)
+    )
+    const application = new Application(await Promise.all(workers), redis)
+    await application.#askAll({ do: 'fill' })
+    await application.#askAll({ do: 'readAll' })
+    return application
+  }
+
+  async run(phase: Phase, ms: number): Promise<Measurement> {
+    const before = await this.#counters()
+    const beganMs = performance.now()
+    await this.#askAll({ do: 'run', phase, ms })
+    const tookMs = performance.now() - beganMs
+    const after = await this.#counters()
+    return {
+      tookMs,
+      cpuUs: after.cpuUs - before.cpuUs,
+      readsInProcess: after.readsInProcess - before.readsInProcess,
+      queries: after.queries - before.queries,
+      // Sending a log blocks its process, so that waits until all have finished.
+      logs: await this.#askAll<Log>({ do: 'takeLog' })
+    }
+  }
+
+  async residentBytes(): Promise<number> {
+    const workers = await this.#askAll<number>({ do: 'weigh' })
+    return sumOf(workers, bytes => bytes) + (await this.#redisFigure('used_memory_rss'))
+  }
+
+  async #counters(): Promise<Counters> {
+    const workers = await this.#askAll<Counters>({ do: 'count' })
+    const redisS = (await this.#redisFigure('used_cpu_user')) + (await this.#redisFigure('used_cpu_sys'))
+    return {
+      cpuUs: sumOf(workers, each => each.cpuUs) + redisS * 1e6,
+      readsInProcess: sumOf(workers, each => each.readsInProcess),
+      queries: sumOf(workers, each => each.queries)
+    }
+  }
+
+  async #redisFigure(field: string): Promise<number> {
+    return this.#redis === undefined ? 0 : Number(await infoOf(this.#redis, field))
+  }
+
+  #askAll<A>(order: Order): Promise<A[]> {
+    return Promise.all(this.#workers.map(worker => worker.ask<A>(order, ANSWER_MS_MAX)))
+  }
+}

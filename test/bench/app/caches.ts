@@ -1,0 +1,157 @@
+/**
+ * The caches that the application can use, each with the code that its users would write. cachemesh has its defaults.
+ * The others have their fastest settings, and room for all keys in every process. All links are socket files.
+ *
+ * A process imports only the library that it uses, because its memory is measured.
+ */
+import type { Product } from '../workload.ts'
+
+const TTL_S = 3_600
+
+export interface CachePlan {
+  readonly members: number
+  readonly keys: number
+  readonly redisPath: string
+}
+
+type Load = (key: string) => Promise<Product>
+
+/** A read-through cache: `get` and `getMany` load what is missing. */
+export interface AppCache {
+  get(key: string): Promise<Product | undefined>
+  getMany(keys: string[]): Promise<(Product | undefined)[]>
+  set(key: string, value: Product): Promise<unknown>
+  delete(key: string): Promise<unknown>
+  /** The number of reads so far that were answered without leaving the process. */
+  readsInProcess(): number
+}
+
+export const CACHES = { cachemesh, ioredis, 'node-redis': nodeRedis, bentocache, 'lru-cache': lruCache }
+export type CacheName = keyof typeof CACHES
+export const CACHE_NAMES = Object.keys(CACHES) as CacheName[]
+
+export function needsRedis(name: CacheName): boolean {
+  return name !== 'cachemesh' && name !== 'lru-cache'
+}
+
+async function cachemesh({ members }: CachePlan, load: Load): Promise<AppCache> {
+  const { createMesh } = await import('cachemesh')
+  const mesh = await createMesh({ name: 'app', log: false })
+  const cache = mesh.cache('products', { ttl: `${TTL_S}s`, load })
+  await mesh.ready({ members, timeout: '2m' })
+  return {
+    get: key => cache.get(key),
+    getMany: keys => cache.getMany(keys),
+    set: (key, value) => cache.set(key, value),
+    delete: key => cache.delete(key),
+    readsInProcess() {
+      const { readsNearTotal, readsLocalTotal } = mesh.stats()
+      return readsNearTotal + readsLocalTotal
+    }
+  }
+}
+
+/** Plain cache-aside. Auto-pipelining is off, because it costs more CPU time than it saves here. */
+async function ioredis({ redisPath }: CachePlan, load: Load): Promise<AppCache> {
+  const { Redis } = await import('ioredis')
+  const client = new Redis(redisPath)
+  const set: AppCache['set'] = (key, value) => client.setex(key, TTL_S, JSON.stringify(value))
+  const parseOrLoad = cacheAside(load, set)
+  return {
+    get: async key => parseOrLoad(key, await client.get(key)),
+    getMany: async keys =>
+      Promise.all((await client.mget(keys)).map((json, i) => parseOrLoad(keys[i] as string, json))),
+    set,
+    delete: key => client.del(key),
+    readsInProcess: () => 0
+  }
+}
+
+/** Cache-aside with client-side caching: Redis tracks the keys that a client has read, and sends invalidations. */
+async function nodeRedis({ redisPath, keys: maxEntries }: CachePlan, load: Load): Promise<AppCache> {
+  const { BasicClientSideCache, createClient } = await import('redis')
+  const clientSideCache = new BasicClientSideCache({ maxEntries })
+  const client = await createClient({ RESP: 3, socket: { path: redisPath, tls: false }, clientSideCache }).connect()
+  const set: AppCache['set'] = (key, value) => client.setEx(key, TTL_S, JSON.stringify(value))
+  const parseOrLoad = cacheAside(load, set)
+  const get: AppCache['get'] = async key => parseOrLoad(key, await client.get(key))
+  return {
+    get,
+    // The reply to an MGET would be cached as a whole, so single GETs hit far more often.
+    getMany: keys => Promise.all(keys.map(get)),
+    set,
+    delete: key => client.del(key),
+    readsInProcess: () => clientSideCache.stats().hitCount
+  }
+}
+
+function cacheAside(
+  load: Load,
+  set: AppCache['set']
+): (key: string, json: string | null) => Product | Promise<Product> {
+  const loadAndStore = async (key: string): Promise<Product> => {
+    const value = await load(key)
+    await set(key, value)
+    return value
+  }
+  return (key, json) => (json === null ? loadAndStore(key) : JSON.parse(json))
+}
+
+/** Memory as the first layer, Redis as the second, and invalidations over its bus. All callers share one object. */
+async function bentocache({ redisPath, keys: maxItems }: CachePlan, load: Load): Promise<AppCache> {
+  const { BentoCache, bentostore } = await import('bentocache')
+  const { MemoryDriver, memoryDriver } = await import('bentocache/drivers/memory')
+  const { redisBusDriver, redisDriver } = await import('bentocache/drivers/redis')
+
+  // BentoCache 1.6 copies a hit in Redis to its memory as JSON text, even with `serialize: false`. The next read of that
+  // key then throws, because the memory layer has no serializer. This driver parses the text once instead.
+  class ParsingDriver extends MemoryDriver {
+    override set(key: string, entry: string, ttl?: number): boolean {
+      return super.set(key, typeof entry === 'string' ? JSON.parse(entry) : entry, ttl)
+    }
+  }
+
+  const memory = memoryDriver({ maxItems, serialize: false })
+  const connection = { path: redisPath }
+  const store = bentostore()
+    .useL1Layer({ ...memory, factory: config => new ParsingDriver(config) })
+    .useL2Layer(redisDriver({ connection }))
+    .useBus(redisBusDriver({ connection }))
+  const cache = new BentoCache({ default: 'app', ttl: TTL_S * 1_000, stores: { app: store } })
+  let hits = 0
+  cache.on('cache:hit', ({ layer }) => {
+    if (layer === 'l1') hits++
+  })
+  const get: AppCache['get'] = key => cache.getOrSet({ key, factory: () => load(key) })
+  return {
+    get,
+    getMany: keys => Promise.all(keys.map(get)),
+    set: (key, value) => cache.set({ key, value }),
+    delete: key => cache.delete({ key }),
+    readsInProcess: () => hits
+  }
+}
+
+/** The floor: each process has a cache of its own, and never learns of the writes of the others. */
+async function lruCache({ keys: max }: CachePlan, load: Load): Promise<AppCache> {
+  const { LRUCache } = await import('lru-cache')
+  const cache = new LRUCache<string, Product>({ max, ttl: TTL_S * 1_000 })
+  let hits = 0
+  const get: AppCache['get'] = async key => {
+    const cached = cache.get(key)
+    if (cached !== undefined) {
+      hits++
+      return cached
+    }
+    const value = await load(key)
+    cache.set(key, value)
+    return value
+  }
+  return {
+    get,
+    getMany: keys => Promise.all(keys.map(get)),
+    set: async (key, value) => cache.set(key, value),
+    delete: async key => cache.delete(key),
+    readsInProcess: () => hits
+  }
+}

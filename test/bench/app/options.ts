@@ -1,0 +1,136 @@
+/** The options of `npm run bench -- app`. */
+import { commandLine, namesOption, numberOption, refuse } from '../../support/command-line.ts'
+import { isInstalled } from '../processes.ts'
+import { CACHE_NAMES, type CacheName, needsRedis } from './caches.ts'
+
+/** What a request reads. */
+export interface Mix {
+  readonly keys: number
+  /** The exponent of the Zipf distribution of the keys. */
+  readonly skew: number
+  /** A request first reads so many keys one after the other, and then `batchReads` at once. */
+  readonly serialReads: number
+  readonly batchReads: number
+}
+
+/** The load during one measurement. */
+export interface Phase {
+  readonly title: string
+  /** Of all processes together. With `'max'`, each one has `callers` requests under way. */
+  readonly requestsPerS: number | 'max'
+  /** The share of writes among all cache calls. A request writes at most once, to the first key that it has read. */
+  readonly writeShare: number
+  readonly write: 'set' | 'delete'
+  /** Each request then blocks its process for so long, as rendering a page does. */
+  readonly renderMs: number
+}
+
+export interface AppOptions {
+  readonly caches: readonly CacheName[]
+  readonly members: number
+  readonly callers: number
+  readonly mix: Mix
+  readonly warmUp: Phase
+  readonly warmUpMs: number
+  readonly phases: readonly Phase[]
+  readonly measureMs: number
+  readonly json: string | undefined
+}
+
+const MIXES = {
+  shop: { keys: 50_000, skew: 1, serialReads: 3, batchReads: 7, writes: '0.03' },
+  session: { keys: 5_000, skew: 0.3, serialReads: 1, batchReads: 0, writes: '0.3' }
+}
+const PHASES = 'max,max:writes=0.003,300,300:render=5,max:write=delete'
+
+const USAGE = `Usage: npm run bench -- app [options]
+  --only NAME[,NAME]  ${CACHE_NAMES.join(', ')} (all)
+  --mix NAME          shop: ten reads a request, 3 % writes; session: one read, 30 % writes (shop)
+  --members N         processes of the application (4)
+  --keys N            objects in the cache (${MIXES.shop.keys} for shop, ${MIXES.session.keys} for session)
+  --phases LIST       requests a second, or max; each may set writes, write and render for itself
+                      (${PHASES})
+  --writes SHARE      the share of writes among all cache calls (as in the mix)
+  --write CALL        how a change reaches the cache: set or delete (set)
+  --render MS         how long each request blocks its process (0)
+  --callers N         requests under way in each process at max (16)
+  --warm SECONDS      at max before the first phase, while V8 compiles the code (7)
+  --seconds N         of each measurement (3)
+  --json FILE         also write the figures to this file`
+
+/** The options that a phase can set for itself, not yet checked. */
+type PhaseSettings = Record<'writes' | 'write' | 'render', string>
+
+export function appOptions(): AppOptions {
+  const text = { type: 'string' } as const
+  const given = commandLine(
+    {
+      only: text,
+      mix: { ...text, default: 'shop' },
+      members: { ...text, default: '4' },
+      keys: text,
+      phases: { ...text, default: PHASES },
+      writes: text,
+      write: { ...text, default: 'set' },
+      render: { ...text, default: '0' },
+      callers: { ...text, default: '16' },
+      warm: { ...text, default: '7' },
+      seconds: { ...text, default: '3' },
+      json: text
+    },
+    USAGE
+  )
+  const { writes, keys, ...reads } = MIXES[oneOf('mix', given.mix, ['shop', 'session'])]
+  const mix = { ...reads, keys: count('keys', given.keys ?? `${keys}`, 1_000_000) }
+  const settings = { writes: given.writes ?? writes, write: given.write, render: given.render }
+  return {
+    members: count('members', given.members, 64),
+    callers: count('callers', given.callers, 1_000),
+    mix,
+    warmUp: phaseOf('max:render=0', settings, mix),
+    warmUpMs: 1_000 * numberOption('warm', given.warm, { min: 0, max: 120 }, USAGE),
+    phases: given.phases.split(',').map(each => phaseOf(each, settings, mix)),
+    measureMs: 1_000 * numberOption('seconds', given.seconds, { min: 0.1, max: 60 }, USAGE),
+    caches: cachesOf(given.only),
+    json: given.json
+  }
+}
+
+function cachesOf(only: string | undefined): readonly CacheName[] {
+  const caches = namesOption('only', only, CACHE_NAMES, USAGE)
+  if (!caches.some(needsRedis) || isInstalled('redis-server')) return caches
+  return refuse('Expected redis-server on the PATH. Install it, or run with --only cachemesh,lru-cache.')
+}
+
+/** Reads a phase like `300:render=5:writes=0.003`. */
+function phaseOf(text: string, defaults: PhaseSettings, mix: Mix): Phase {
+  const [rate = '', ...changes] = text.split(':')
+  if (!/^(max|[1-9]\d{0,4})$/.test(rate))
+    refuse(`Expected a phase to begin with max, or with 1 to 99999 requests a second, got '${text}'.\n${USAGE}`)
+  const settings = { ...defaults }
+  for (const change of changes) {
+    const [, name, value = ''] = /^(writes|write|render)=(.*)$/.exec(change) ?? []
+    if (name === undefined) refuse(`Expected writes=, write= or render= in a phase, got '${change}'.\n${USAGE}`)
+    settings[name as keyof PhaseSettings] = value
+  }
+  const writeShareMax = 1 / (mix.serialReads + mix.batchReads + 1)
+  const writeShare = numberOption('writes', settings.writes, { min: 0, max: writeShareMax }, USAGE)
+  const write = oneOf('write', settings.write, ['set', 'delete'])
+  const renderMs = numberOption('render', settings.render, { min: 0, max: 1_000 }, USAGE)
+  const title = [
+    rate === 'max' ? 'full load' : `${rate} requests a second`,
+    `${Number((100 * writeShare).toPrecision(3))} % writes by ${write}`,
+    ...(renderMs > 0 ? [`${renderMs} ms of rendering`] : [])
+  ].join(', ')
+  return { title, requestsPerS: rate === 'max' ? rate : Number(rate), writeShare, write, renderMs }
+}
+
+function count(name: string, text: string, max: number): number {
+  const value = numberOption(name, text, { min: 1, max }, USAGE)
+  return Number.isInteger(value) ? value : refuse(`Expected --${name} to be a whole number, got '${text}'.\n${USAGE}`)
+}
+
+function oneOf<const N extends string>(name: string, text: string, known: readonly N[]): N {
+  const found = known.find(each => each === text)
+  return found ?? refuse(`Expected --${name} to be ${known.join(' or ')}, got '${text}'.\n${USAGE}`)
+}
