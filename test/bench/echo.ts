@@ -1,7 +1,7 @@
 /**
- * The echo sends the same bytes over a bare connection, without a map or placement. So it shows the limit of Node on this
- * machine. A request has a number, a length and a key. The answer has the number, a length and the value.
- * The requests of one turn leave in one write, and so do the answers to one read.
+ * The echo sends the same bytes over a bare connection, without a map or placement. So it shows the limit of Node on
+ * this machine. A request has a number, a length and a key. The answer has the number, a length and the value. The
+ * requests of one turn leave in one write, and so do the answers to one read.
  */
 import { once } from 'node:events'
 import { type AddressInfo, connect, createServer, type Server, type Socket } from 'node:net'
