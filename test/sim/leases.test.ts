@@ -27,7 +27,10 @@ describe('random leases find', { tags: ['long'] }, () => {
 
   // Only the wall clock shows this pause.
   it('a lease that outlives the sleep of its machine', async () => {
-    plant(Topology.prototype, 'isCertain', () => true)
+    const { keep } = NearCache.prototype
+    plant(NearCache.prototype, 'keep', function (this: NearCache, key, value, primary, lease) {
+      return keep.call(this, key, value, primary, Object.assign(lease, { wallLeadMs: Number.POSITIVE_INFINITY }))
+    })
     await expectFoundWith({ fault: 'suspend holder', frozenMs: 4_500 }, STALE)
   })
 
@@ -36,7 +39,6 @@ describe('random leases find', { tags: ['long'] }, () => {
     plant(NearCaches.prototype, 'granted', function (this: NearCaches, read, key, value) {
       granted.call(this, { ...read, readLease: { ...read.readLease, ms: 60_000 } }, key, value)
     })
-    plant(Topology.prototype, 'isCertain', () => true)
     await expectFoundWith({ fault: 'freeze holder', frozenMs: 2_500 }, STALE)
   })
 

@@ -342,5 +342,6 @@ it('a lease expires while the machine of its holder sleeps, although the monoton
   t.jumpClock(READER, await msOf(t, writer.set(key, 'v2')))
   t.resume(READER)
   expect(await t.until(reader.get(key))).toBe('v2')
+  await t.run('10ms')
   await hold(t, READER, key)
 })
