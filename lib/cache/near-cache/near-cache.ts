@@ -260,7 +260,8 @@ export class NearCache {
     this.invalidate(key)
     if (old?.primary !== primary || lease.untilMs === ENDED || old.stamp > value.stamp) return false
     const unreadChanges = old.reads === 0 ? old.unreadChanges + 1 : 0
-    const entry = unreadChanges < UNREAD_CHANGES_MAX ? this.keep(old, value, primary, lease) : undefined
+    const isWanted = unreadChanges < UNREAD_CHANGES_MAX && this.#balance > 0
+    const entry = isWanted ? this.keep(old, value, primary, lease) : undefined
     if (entry !== undefined) entry.unreadChanges = unreadChanges
     return entry !== undefined
   }
