@@ -138,8 +138,9 @@ const commands = {
     const { dir, backups, backupAcks, valueBytes, ...options } = newPlan
     mesh = await createMesh({ ...options, discovery: [local({ dir })] })
     mesh.on('warning', ({ code, message }) => warnings.push(`${machineMs().toFixed(0)} ${code} ${message}`))
-    things = mesh.cache('things', { ttl: '1h', backups, backupAcks, loadConcurrency: 500, load: origin })
-    carts = mesh.cache('carts', { ttl: '1d', backups })
+    // A near copy would hide that the primary and its backups have lost a value.
+    things = mesh.cache('things', { ttl: '1h', near: false, backups, backupAcks, loadConcurrency: 500, load: origin })
+    carts = mesh.cache('carts', { ttl: '1d', near: false, backups })
     return mesh.id
   },
   /** Joins as the deploy guide says. Then it adds `item` to an existing cart, and reads `keys`, which have a value. */
