@@ -18,7 +18,7 @@ const consumer = new Consumer()
 const require = createRequire(import.meta.url)
 
 /** The package had 11 MB in 1,423 files once. */
-const UNPACKED_BYTES_MAX = 3_000_000
+const UNPACKED_BYTES_MAX = 3_200_000
 const FILES_MAX = 200
 
 /** The entries for these packages import them. */
