@@ -51,7 +51,7 @@ const products = (t: Cluster, process: number) =>
 
 describe('an application whose keys have a thread', () => {
   it('shares one load with all others, and the process that asks first calls its loader', async () => {
-    const { t, calls } = await startMesh(1)
+    const { t, calls } = await startMesh(1, { near: false })
     const keys = times(30, i => `k${i}`)
     const reads = [0, 1, 2].map(process => products(t, process).getMany(keys))
     for (const values of await t.until(Promise.all(reads))) expect(values).toEqual(keys.map(key => `loaded ${key}`))
