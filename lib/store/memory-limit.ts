@@ -29,9 +29,11 @@
  * Evictions are reported at the end of a call, when the store is consistent. So the listener may use the store then.
  */
 import { assert } from '../base/assert.ts'
+import { NO_BYTES } from '../base/bytes.ts'
 import type { CacheEventBus } from '../base/observe/cache-events.ts'
 import type { Stats } from '../base/observe/stats.ts'
 import { type CacheUsage, LargestCache } from './cache-usage.ts'
+import { plainLifetime } from './lifetime.ts'
 import { entryBytes, type StoredRecord, stillSupersedes, stubOf, tombstoneAfterTag } from './record.ts'
 import type { RecordIndex } from './record-index.ts'
 import { EXPIRES_AT, FLAG, NO_RECORD } from './rows.ts'
@@ -242,10 +244,23 @@ export class Evictor {
     return !isNeeded
   }
 
-  /** Replaces a value whose tag was invalidated by a tombstone. */
+  /** Whether a tombstone can take the place of this record without evicting another one. */
+  canInvalidate(id: number): boolean {
+    const index = this.#index
+    if (!index.records.hasSpace()) return false
+    if (index.isCopy(index.records.partitionOf(id))) return true
+    const usage = index.usageOf(id)
+    const cost = entryBytes({ key: index.records.key(id), bytes: NO_BYTES, lifetime: plainLifetime(0) })
+    return (
+      usage.tombstoneBytes + cost <= usage.bytesMax * TOMBSTONE_SHARE_MAX &&
+      index.tombstoneBytes + cost <= this.#bytesMax * TOMBSTONE_SHARE_MAX
+    )
+  }
+
+  /** Replaces a value whose tag was invalidated by a tombstone. Any lookup may do this, so it must evict nothing. */
   invalidate(usage: CacheUsage, id: number, untilMs: number): void {
     const { records } = this.#index
-    this.#replace(usage, id, tombstoneAfterTag(records.read(id, usage.name, records.key(id)), untilMs))
+    this.#index.replace(usage, id, tombstoneAfterTag(records.read(id, usage.name, records.key(id)), untilMs))
   }
 
   /** Removes all records of a partition and returns their number. */
@@ -348,12 +363,7 @@ export class Evictor {
     const needsTombstone = (neededMs > 0 || stillSupersedes(records.supersedesUntilMs(id), nowMs)) && records.hasSpace()
     const record = needsTombstone ? records.read(id, usage.name, records.key(id)) : undefined
     const tombstone = record && stubOf(record, nowMs, this.#tombstoneTtlMs, neededMs)
-    if (tombstone === undefined) index.remove(usage, id)
-    else this.#replace(usage, id, tombstone)
-  }
-
-  #replace(usage: CacheUsage, id: number, tombstone: StoredRecord): void {
-    const index = this.#index
+    if (tombstone === undefined) return index.remove(usage, id)
     const isNew = !index.isTombstone(id) && !index.isCopy(tombstone.partition)
     if (isNew) this.#limitTombstones(usage, entryBytes(tombstone))
     index.replace(usage, id, tombstone)

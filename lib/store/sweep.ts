@@ -32,7 +32,7 @@ const LAP_SHARE_MAX = 1 / 4
 const SPARE_ROWS_SHARE = 1 / 8
 const SPARE_ROWS_MIN = 2_048
 
-type Remover = Pick<Evictor, 'listener' | 'drop' | 'invalidate' | 'expire'>
+type Remover = Pick<Evictor, 'listener' | 'drop' | 'canInvalidate' | 'invalidate' | 'expire'>
 
 export class Sweep {
   readonly #index: RecordIndex
@@ -104,7 +104,7 @@ export class Sweep {
   /** When the tombstone expires that a covered record leaves. Undefined if it leaves none. */
   #leftUntilMs(id: number, range: RangeTombstone): number | undefined {
     const { records, nowMs } = this.#index
-    return records.hasSpace() ? this.#tombstones.leftUntilMs(range, records.stampOf(id), nowMs) : undefined
+    return this.#evictor.canInvalidate(id) ? this.#tombstones.leftUntilMs(range, records.stampOf(id), nowMs) : undefined
   }
 
   /** Returns the id. If the record is covered, it is removed, and the result is `NO_RECORD`. Its tombstone may stay. */

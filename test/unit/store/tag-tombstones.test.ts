@@ -203,14 +203,20 @@ describe('a value that is younger than `tombstoneTtl` when its tag is invalidate
     expect([stamps, store.size]).toEqual([[VOID_STAMP, LEFT.stamp], 0])
   })
 
-  it('shares an eighth of the memory with all other tombstones', { tags: ['long'] }, () => {
+  it('counts as purged at once if tombstones fill their eighth of the memory', { tags: ['long'] }, () => {
     store = new Store({ bytesMax: 1e6, stats, random: seededRandom(1), tombstoneTtlMs: 1_000 })
     for (let i = 0; i < 5_000; i++) store.put(record(`k${i}`, STAMP, ['a']))
     expect(store.bytes).toBeGreaterThan(1e6 / 2)
+    let purged = 0
+    const cleared = (_partition: number, _position: number, { stamp }: { stamp: number }) => {
+      if (stamp === STAMP) purged++
+    }
+    store.reportRemovalsTo({ ...NO_LISTENER, cleared })
     invalidate()
     while (store.mayHaveCovered) store.expire(NOW_MS)
     expect(store.bytes).toBeLessThanOrEqual(1e6 / 8)
-    expect(store.size + stats.tombstonesEvictedTotal).toBe(5_000)
+    expect(store.bytes).toBeGreaterThan(1e6 / 9)
+    expect([store.size + purged, stats.tombstonesEvictedTotal]).toEqual([5_000, 0])
   })
 })
 
