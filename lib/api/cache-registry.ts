@@ -5,7 +5,7 @@
 
 import type { KeyPart } from '../base/codec/keys.ts'
 import { got, MeshError } from '../base/errors.ts'
-import { CacheCounters, type CacheStats, totalsOf } from '../base/observe/cache-counters.ts'
+import { CacheCounters, type CacheStats, recordOf, STORE_STATS, totalsOf } from '../base/observe/cache-counters.ts'
 import type { CallTotals } from '../base/observe/stats.ts'
 import { directly, noTracing, type Within } from '../base/ports/tracing.ts'
 import {
@@ -32,7 +32,7 @@ import { CounterHandle } from './counter.ts'
 /** A bare number below 1,000 is suspicious in these options. In a timeout it is not. */
 const LIFETIMES = ['ttl', 'negativeTtl', 'staleWhileRevalidate', 'staleIfError'] as const
 
-const NO_USAGE = { evictions: 0, records: 0, bytes: 0 }
+const NO_USAGE = recordOf(STORE_STATS, () => 0)
 
 /** `load` or `loadMany`. */
 type Loader<K, C, R> = (key: K, context: C, within?: Within) => R
@@ -97,16 +97,11 @@ export class CacheRegistry {
     const all = new Map([...this.#byName].map(([name, cache]) => [name, { ...cache.stats(), ...NO_USAGE }]))
     for (const namespace of store.namespaces().filter(isCache)) {
       const name = cacheNameOf(namespace)
-      const { evictions, records, bytes } = store.usageOf(namespace)
-      if (records + evictions === 0) continue
+      const usage = store.usageOf(namespace)
+      if (usage.records + usage.evictions === 0) continue
       // All versions count together. Otherwise the evictions would fall in a deploy.
       const sum = all.get(name) ?? new CacheCounters().stats({ hasLoader: false, ...NO_USAGE })
-      all.set(name, {
-        ...sum,
-        evictions: sum.evictions + evictions,
-        records: sum.records + records,
-        bytes: sum.bytes + bytes
-      })
+      all.set(name, { ...sum, ...recordOf(STORE_STATS, stat => sum[stat] + usage[stat]) })
     }
     return Object.fromEntries(all)
   }

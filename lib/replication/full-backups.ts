@@ -50,39 +50,34 @@ export class FullBackups {
     if (nowMs < this.#placedAtMs + SETTLED_MS) this.#settledAtMs = nowMs + SETTLED_MS
   }
 
-  /** A full backup has got a batch. A replaced version makes room, or else the cache that takes most of its memory. */
+  /** A full backup has got a batch. The caches make room by the same rule as in a full member, with their sizes there. */
   makeRoom(backup: PeerId, memoryBytes: number, sentBytes: number): void {
-    const { store, clock, versions, self } = this.#deps
+    const { store, clock, self } = this.#deps
     if (clock.monotonic() < this.#settledAtMs) return
-    const needs = this.#needsOf(backup)
-    const fill = sumOf(needs) / memoryBytes
-    const ownFill = sumOf(this.#needsOf(self)) / store.bytesMax
+    const factors = this.#factorsOf(backup)
+    const fill = this.#neededBytes(factors) / memoryBytes
+    const ownFill = this.#neededBytes(this.#factorsOf(self)) / store.bytesMax
     if (fill < FAIR_FILL || ownFill / fill < KEPT_SHARE_MIN) return
-    const replaced = needs.filter(({ namespace, bytes }) => bytes > 0 && versions.isReplaced(namespace))
-    const largest = (replaced.length > 0 ? replaced : needs).reduce((one, other) =>
-      other.bytes > one.bytes ? other : one
-    )
-    store.evictOwn(largest.namespace, sentBytes + Math.min(sentBytes * EXTRA_FACTOR, EXTRA_BYTES_MAX))
+    const bytes = sentBytes + Math.min(sentBytes * EXTRA_FACTOR, EXTRA_BYTES_MAX)
+    store.evictOwn(bytes, namespace => factors.get(namespace) ?? 0)
   }
 
-  /** The bytes that a member needs for each cache with backups, if all partitions are as large as those of this primary. */
-  #needsOf(member: PeerId): Need[] {
+  /**
+   * For each cache with backups, the bytes that a member needs for one byte of this primary's own values. This assumes that
+   * all partitions are as large as those here.
+   */
+  #factorsOf(member: PeerId): Map<string, number> {
     const { store, topology, versions, self } = this.#deps
     const table = topology.table()
     const ownPartitions = table.countUpTo(self, 0)
-    return store.namespaces().map(namespace => {
+    const factorOf = (namespace: string): number => {
       const backups = versions.declared(namespace)?.backups ?? 1
-      const factor = backups > 0 && ownPartitions > 0 ? table.countUpTo(member, backups) / ownPartitions : 0
-      return { namespace, bytes: store.ownBytesOf(namespace) * factor }
-    })
+      return backups > 0 && ownPartitions > 0 ? table.countUpTo(member, backups) / ownPartitions : 0
+    }
+    return new Map(store.namespaces().map(namespace => [namespace, factorOf(namespace)]))
   }
-}
 
-interface Need {
-  readonly namespace: string
-  readonly bytes: number
-}
-
-function sumOf(needs: readonly Need[]): number {
-  return needs.reduce((sum, { bytes }) => sum + bytes, 0)
+  #neededBytes(factors: ReadonlyMap<string, number>): number {
+    return [...factors].reduce((sum, [namespace, factor]) => sum + this.#deps.store.ownBytesOf(namespace) * factor, 0)
+  }
 }

@@ -30,6 +30,10 @@ export class CacheUsages {
     return this.#byName.get(name)
   }
 
+  all(): Iterable<CacheUsage> {
+    return this.#byName.values()
+  }
+
   names(): string[] {
     return [...this.#byName.keys()]
   }
@@ -105,6 +109,7 @@ export class CacheUsage {
   bytes = 0
   /** Values evicted to make room. */
   evictions = 0
+  readonly loadCosts = new LoadCosts()
   tombstoneBytes = 0
   copyBytes = 0
 
@@ -130,26 +135,38 @@ export class CacheUsage {
   }
 }
 
-/** After so many uses, the largest cache is determined again. */
-const LARGEST_USES_MAX = 32
+/** What the loads of one cache cost, as its primary sees it. Only `memory-sharing.ts` changes these numbers. */
+class LoadCosts {
+  /** The moving average of the duration of its loads. 0 if it has never loaded a value here. */
+  averageMs = 0
+  /** The load time that one more byte would have saved recently. */
+  reloadMsPerByte = 0
+  /** The bytes of all values that it has evicted, modulo 2³². */
+  evictedBytes = 0
+  /** Loads of values that it had evicted, and their total duration. */
+  reloads = 0
+  reloadMs = 0
+}
 
-/** The cache with the highest amount. The answer is used several times, because there may be thousands of caches. */
-export class LargestCache {
-  readonly #usages: CacheUsages
-  readonly #amountOf: (usage: CacheUsage) => number
-  #largest: CacheUsage | undefined
+const CHOICE_USES_MAX = 32
+
+/** A cache that is chosen by looking at all of them. There may be thousands, so the answer is used several times. */
+export class CacheChoice {
+  readonly #sizeOf: (usage: CacheUsage) => number
+  readonly #choose: () => CacheUsage
+  #chosen: CacheUsage | undefined
   #usesLeft = 0
 
-  constructor(usages: CacheUsages, amountOf: (usage: CacheUsage) => number) {
-    this.#usages = usages
-    this.#amountOf = amountOf
+  constructor(sizeOf: (usage: CacheUsage) => number, choose: () => CacheUsage) {
+    this.#sizeOf = sizeOf
+    this.#choose = choose
   }
 
-  /** Its amount is 0 only if that of all caches is. */
+  /** Its size is 0 only if that of all caches is. */
   get(): CacheUsage {
-    if (this.#largest !== undefined && this.#amountOf(this.#largest) > 0 && this.#usesLeft-- > 0) return this.#largest
-    this.#largest = this.#usages.largestBy(this.#amountOf)
-    this.#usesLeft = LARGEST_USES_MAX
-    return this.#largest
+    if (this.#chosen !== undefined && this.#sizeOf(this.#chosen) > 0 && this.#usesLeft-- > 0) return this.#chosen
+    this.#chosen = this.#choose()
+    this.#usesLeft = CHOICE_USES_MAX
+    return this.#chosen
   }
 }

@@ -3,8 +3,8 @@
  *
  * Expired records go by themselves (`sweep.ts`). The others are evicted in this order:
  *
- * 1. Own values go in the order of their cache (`eviction.ts`), until they are a quarter of all values. Versions that a
- *    deploy has replaced come first, and then the largest cache.
+ * 1. Own values go in the order of their cache (`eviction.ts`), until they are a quarter of all values.
+ *    `memory-sharing.ts` chooses the cache.
  * 2. Copies go, a whole partition at a time.
  * 3. The other own values go when there are no copies left.
  * 4. Own tombstones go last.
@@ -32,8 +32,9 @@ import { assert } from '../base/assert.ts'
 import { NO_BYTES } from '../base/bytes.ts'
 import type { CacheEventBus } from '../base/observe/cache-events.ts'
 import type { Stats } from '../base/observe/stats.ts'
-import { type CacheUsage, LargestCache } from './cache-usage.ts'
+import { CacheChoice, type CacheUsage } from './cache-usage.ts'
 import { plainLifetime } from './lifetime.ts'
+import type { MemorySharing } from './memory-sharing.ts'
 import { entryBytes, type StoredRecord, stillSupersedes, stubOf, tombstoneAfterTag } from './record.ts'
 import type { RecordIndex } from './record-index.ts'
 import { EXPIRES_AT, FLAG, NO_RECORD } from './rows.ts'
@@ -123,13 +124,12 @@ export interface ChangeFeed {
 
 export interface EvictorDeps {
   readonly index: RecordIndex
+  readonly sharing: MemorySharing
   readonly bytesMax: number
   readonly stats: Stats
   readonly tombstoneTtlMs: number
   /** Tells the application of values that are evicted or expire. */
   readonly cacheEvents?: CacheEventBus
-  /** Knows the versions of caches that a deploy has replaced. It must not use the store. */
-  readonly versions?: { isReplaced(namespace: string): boolean }
 }
 
 export class Evictor {
@@ -137,27 +137,27 @@ export class Evictor {
   changeFeed: ChangeFeed | undefined
   hasHeadroom = false
   readonly #index: RecordIndex
+  readonly #sharing: MemorySharing
   readonly #bytesMax: number
   readonly #stats: Stats
   readonly #tombstoneTtlMs: number
   readonly #cacheEvents: CacheEventBus | undefined
-  readonly #mostValues: LargestCache
-  readonly #mostTombstones: LargestCache
+  readonly #victim: CacheChoice
+  readonly #mostTombstones: CacheChoice
   /** Evicted records and partitions of this call. The first `#delivered` of them have reached the listener. */
   #pending: (Evicted | GivenUp)[] = []
   #delivered = 0
   #isReporting = false
 
-  constructor({ index, bytesMax, stats, tombstoneTtlMs, cacheEvents, versions }: EvictorDeps) {
+  constructor({ index, sharing, bytesMax, stats, tombstoneTtlMs, cacheEvents }: EvictorDeps) {
     this.#index = index
+    this.#sharing = sharing
     this.#bytesMax = bytesMax
     this.#stats = stats
     this.#tombstoneTtlMs = tombstoneTtlMs
     this.#cacheEvents = cacheEvents
-    this.#mostValues = new LargestCache(index.usages, ({ name, valueBytes }) =>
-      valueBytes > 0 && versions?.isReplaced(name) === true ? Number.POSITIVE_INFINITY : valueBytes
-    )
-    this.#mostTombstones = new LargestCache(index.usages, ({ tombstoneBytes }) => tombstoneBytes)
+    this.#victim = sharing.victimBy(usage => usage.valueBytes)
+    this.#mostTombstones = new CacheChoice(tombstoneBytesOf, () => index.usages.largestBy(tombstoneBytesOf))
   }
 
   /** False if not enough memory can be freed. */
@@ -191,9 +191,16 @@ export class Evictor {
     }
   }
 
-  evictOwn(usage: CacheUsage, bytes: number): void {
-    const keptBytes = Math.max(0, usage.valueBytes - bytes)
-    while (usage.valueBytes > keptBytes) this.#evictFrom(usage)
+  /** Evicts own values with at least so many bytes, or all that `sizeOf` counts. */
+  evictOwn(bytes: number, sizeOf: (usage: CacheUsage) => number): void {
+    const victim = this.#sharing.victimBy(sizeOf)
+    for (let freedBytes = 0; freedBytes < bytes; ) {
+      const usage = victim.get()
+      if (sizeOf(usage) === 0) return
+      const { valueBytes } = usage
+      this.#evictFrom(usage)
+      freedBytes += valueBytes - usage.valueBytes
+    }
   }
 
   /** A record counts as evicted if one with fewer backups replaces it. Otherwise the other backups would keep the value. */
@@ -298,8 +305,8 @@ export class Evictor {
         usages.largestBy(one => one.copyBytes),
         sparedPartition
       )
-    const largest = this.#mostValues.get()
-    this.#evictFrom(largest.valueBytes > 0 ? largest : this.#mostTombstones.get())
+    const victim = this.#victim.get()
+    this.#evictFrom(victim.valueBytes > 0 ? victim : this.#mostTombstones.get())
     return true
   }
 
@@ -312,6 +319,7 @@ export class Evictor {
     if (records.rows.getDouble(id, EXPIRES_AT) <= nowMs) return this.expire(usage, id, nowMs)
     this.#stats.evictionsTotal++
     usage.evictions++
+    this.#sharing.evicting(usage, id)
     this.#emitEvict(usage, id, 'size')
     this.#addPending(usage, id)
     this.#retire(usage, id, nowMs)
@@ -397,6 +405,10 @@ export class Evictor {
     while (this.#index.tombstoneBytes > 0 && this.#index.tombstoneBytes + cost > all)
       this.#evictTombstone(this.#mostTombstones.get())
   }
+}
+
+function tombstoneBytesOf(usage: CacheUsage): number {
+  return usage.tombstoneBytes
 }
 
 function tombstoneCapacityIn(used: Pick<CacheUsage, 'bytes' | 'tombstoneBytes'>, bytesMax: number): number {

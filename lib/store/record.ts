@@ -1,5 +1,6 @@
 /** A record, its cost in memory, and the tombstone that takes its place. */
 import { NO_BYTES } from '../base/bytes.ts'
+import { EVICTED_KEY_BYTES_PER_RECORD } from './evicted-keys.ts'
 import { isWideKey } from './key-index.ts'
 import { type Lifetime, lifetimeBytes, supersedesUntilOf, withSupersedesUntil } from './lifetime.ts'
 import type { RegionMode } from './region-mode.ts'
@@ -44,8 +45,8 @@ export type Copy = (bytes: Uint8Array, isFinal: boolean) => Uint8Array
 /** Makes no copy. The bytes are valid until the next change of the store. */
 export const IN_PLACE: Copy = bytes => bytes
 
-/** The cost beside key and value: a row, a bucket, the first word of the cell, and rounding. */
-const OVERHEAD_BYTES = 80
+/** The cost beside key and value: a row, a bucket, the first word of the cell, rounding, and the table of evicted keys. */
+const OVERHEAD_BYTES = 80 + EVICTED_KEY_BYTES_PER_RECORD
 
 /** A larger value has memory of its own. */
 export const SLAB_VALUE_BYTES_MAX = 8 * 1024

@@ -6,12 +6,11 @@
  *
  * A record costs its key, its value and a fixed overhead (`record.ts`). The sum is exact, and never above the limit, not
  * even during a call. The one exception is `withHeadroom`. The overhead was measured with a million values of 100 bytes.
- * Each took 70 to 74 bytes beside its key and value, or 79 to 93 as resident memory. So 80 are counted.
+ * Each took 70 to 74 bytes beside its key and value, or 79 to 93 as resident memory. So 80 are counted, and 8 more for the
+ * table of evicted keys.
  *
- * A cache over its own limit evicts its own records. When the whole store is full, the cache with the most values evicts.
- * So a small cache is safe from one that grows without end, and large caches end up with equal shares. Reads are not
- * compared between caches. A cache that nobody reads keeps its share until its values expire, or until it gets a limit.
- * Versions that a deploy has replaced go first, and copies are evicted by partition (`memory-limit.ts`).
+ * A cache over its own limit evicts its own records. When the whole store is full, `memory-sharing.ts` chooses the cache
+ * that evicts, by the load time that its bytes save. Copies are evicted by partition (`memory-limit.ts`).
  *
  * Tombstones keep old values from coming back, so values are evicted first. But deletes alone must not empty a cache.
  * Beyond an eighth of a limit, the oldest tombstones are evicted and counted.
@@ -25,6 +24,7 @@
  */
 
 import { assert } from '../base/assert.ts'
+import type { StoreStats } from '../base/observe/cache-counters.ts'
 import type { Random } from '../base/ports/runtime.ts'
 import { Signal } from '../base/signal.ts'
 import type { CacheUsage } from './cache-usage.ts'
@@ -37,6 +37,7 @@ import {
   UNACKNOWLEDGED_MS,
   VOID_STAMP
 } from './memory-limit.ts'
+import { MemorySharing, type ReplacedVersions } from './memory-sharing.ts'
 import type { RangeTombstone, TombstoneTarget } from './range-tombstones.ts'
 import { RangeTombstones } from './range-tombstones.ts'
 import {
@@ -69,8 +70,9 @@ const ROWS_SWEPT_PER_EXPIRE = 10_000
 const COMPACTED_PER_EXPIRE_BYTES = 64 * 1024
 const TOMBSTONE_TTL_MS = 3_600_000
 
-export interface StoreOptions extends Omit<EvictorDeps, 'index' | 'tombstoneTtlMs'> {
+export interface StoreOptions extends Omit<EvictorDeps, 'index' | 'sharing' | 'tombstoneTtlMs'> {
   readonly random: Random
+  readonly versions?: ReplacedVersions
   /** The lifetime of range tombstones, and the longest time by which a tombstone outlasts the value that it follows. */
   readonly tombstoneTtlMs?: number
 }
@@ -90,6 +92,7 @@ export class Store {
   readonly tombstoneAdded = new Signal<RangeTombstone>()
   readonly tombstoneTtlMs: number
   readonly #index: RecordIndex
+  readonly #sharing: MemorySharing
   readonly #evictor: Evictor
   readonly #tombstones: RangeTombstones
   readonly #sweep: Sweep
@@ -100,11 +103,12 @@ export class Store {
   readonly #usages: RecordIndex['usages']
 
   constructor(options: StoreOptions) {
-    const { bytesMax, stats, random, tombstoneTtlMs = TOMBSTONE_TTL_MS } = options
+    const { bytesMax, stats, random, versions, tombstoneTtlMs = TOMBSTONE_TTL_MS } = options
     this.bytesMax = bytesMax
     this.tombstoneTtlMs = tombstoneTtlMs
     this.#index = new RecordIndex(random)
-    this.#evictor = new Evictor({ ...options, index: this.#index, tombstoneTtlMs })
+    this.#sharing = new MemorySharing(this.#index, versions)
+    this.#evictor = new Evictor({ ...options, index: this.#index, sharing: this.#sharing, tombstoneTtlMs })
     this.#tombstones = new RangeTombstones(tombstoneTtlMs, stats, tombstone => {
       this.#sweep.seekCovered(tombstone)
       this.tombstoneAdded.emit(tombstone)
@@ -132,7 +136,7 @@ export class Store {
 
   /** Memory held outside the V8 heap, used or not. */
   get heldBytes(): number {
-    return this.#records.heldBytes
+    return this.#records.heldBytes + this.#sharing.heldBytes
   }
 
   /** Names a cache when it gets a record, and had none. A listener must not use the store. */
@@ -195,11 +199,19 @@ export class Store {
     return this.#usages.get(namespace)?.valueBytes ?? 0
   }
 
-  /** Evicts own values of the cache with at least so many bytes, because their copies do not fit in another member. */
-  evictOwn(namespace: string, bytes: number): void {
-    const usage = this.#usages.get(namespace)
-    if (usage !== undefined) this.#evictor.evictOwn(usage, bytes)
+  /**
+   * Evicts own values with at least so many bytes, because their copies do not fit in another member. `factorOf` says how
+   * many bytes a cache takes there for each byte of its own values here. A cache with a factor of 0 evicts nothing.
+   */
+  evictOwn(bytes: number, factorOf: (namespace: string) => number): void {
+    if (this.size > 0) this.#evictor.evictOwn(bytes, ({ name, valueBytes }) => valueBytes * factorOf(name))
     this.#finish()
+  }
+
+  /** Tells the store what the value that is put next has cost. */
+  noteLoad(namespace: string, key: string, loadMs: number, nowMs: number): void {
+    const usage = this.#usages.getOrAdd(namespace)
+    if (usage !== undefined) this.#sharing.loaded(usage, usage.hashOf(key), loadMs, nowMs)
   }
 
   /** Removes the limit of a cache without records. Returns false if it has some. */
@@ -219,10 +231,9 @@ export class Store {
     return this.#usages.names()
   }
 
-  /** The records of a cache, and all of its evictions. */
-  usageOf(namespace: string): { readonly evictions: number; readonly records: number; readonly bytes: number } {
-    const { evictions = 0, records = 0, bytes = 0 } = this.#usages.get(namespace) ?? {}
-    return { evictions, records, bytes }
+  usageOf(namespace: string): StoreStats {
+    const { records = 0, bytes = 0, evictions = 0, loadCosts } = this.#usages.get(namespace) ?? {}
+    return { records, bytes, evictions, reloads: loadCosts?.reloads ?? 0, reloadTimeMs: loadCosts?.reloadMs ?? 0 }
   }
 
   /** Whether this member is the primary of a partition. At first it is the primary of all. */
@@ -499,6 +510,7 @@ export class Store {
     const hash = usage.hashOf(record.key)
     const existing = this.#sweep.dropIfCovered(this.#records.idOf(usage.id, record.key, hash))
     const isNew = existing === NO_RECORD
+    this.#sharing.storing(hash)
     if (!isNew && position === undefined) this.#evictor.replacing(usage, existing, record)
     // A detached record cannot be evicted while memory is freed for its new value.
     if (!isNew) this.#index.detach(usage, existing)

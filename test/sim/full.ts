@@ -2,7 +2,7 @@
  * One cache keeps the memory of all members full, and a small cache of sessions shares its partitions. Members come, go
  * and fail, one event at a time, while both caches get calls.
  *
- * The largest cache makes room. So each session keeps its last value, and has its backup again before the next event.
+ * Sessions are evicted only while they are the largest cache. So each session keeps its last value, and has its backup again before the next event.
  * The other histories cannot ask for that: under `pressure`, their checkers excuse the loss of any value.
  */
 import type { Cache } from '../../lib/api/cache.ts'
@@ -242,7 +242,7 @@ class FullHistory implements History {
     const values = await this.#t.until(this.#sessions().getMany(SESSIONS))
     for (const [i, [key, allowed]] of [...this.#allowed].entries())
       if (!allowed.includes(values[i]))
-        throw new Violation('the largest cache makes room', `${when}, ${key} is ${values[i]}, expected ${allowed}`)
+        throw new Violation('a small cache keeps its values', `${when}, ${key} is ${values[i]}, expected ${allowed}`)
     const storedKeys = storedKeysOf(this.#t, this.#serving, { safe: SESSIONS })
     allBackupsExist({ pressure: false }).recordsSettled?.({ storedKeys })
   }

@@ -15,6 +15,9 @@ export const LOAD_REASONS = ['miss', 'stale', 'early', 'warm'] as const
 const LOAD_RESULTS = ['value', 'absent', 'failed', 'timeout', 'refused', 'aborted'] as const
 export type LoadResultName = (typeof LOAD_RESULTS)[number]
 
+/** The weight of the latest load in the moving average of the load time. */
+const LATEST_LOAD_WEIGHT = 1 / 16
+
 export interface CacheStats {
   /**
    * Reads of this process, by the source of the answer.
@@ -41,12 +44,29 @@ export interface CacheStats {
   }
   /** How long the loader took when it returned something. */
   readonly loadDurations: Durations
+  /**
+   * The database time that the cache has saved the callers of this process. This is an estimate: each read that a stored
+   * value answered counts with the average duration of the recent loads. It stays 0 until this process has run a load,
+   * or has waited for one.
+   */
+  readonly savedTimeMs: number
   /** Values of this cache that this member has evicted to make room. */
   readonly evictions: number
+  /**
+   * Loads of values that this member had evicted recently, and that would otherwise still have been valid. More memory
+   * would have avoided at least these loads.
+   */
+  readonly reloads: number
+  /** The database time that these reloads took. */
+  readonly reloadTimeMs: number
   /** Records of this cache in this member, backups and tombstones included. */
   readonly records: number
   readonly bytes: number
 }
+
+/** The metrics that the store keeps. */
+export const STORE_STATS = ['evictions', 'reloads', 'reloadTimeMs', 'records', 'bytes'] as const
+export type StoreStats = Pick<CacheStats, (typeof STORE_STATS)[number]>
 
 export class CacheCounters {
   readonly reads = recordOf(READ_SOURCES, () => 0)
@@ -54,14 +74,37 @@ export class CacheCounters {
   deletes = 0
   readonly #loads = recordOf(LOAD_REASONS, () => recordOf(LOAD_RESULTS, () => 0))
   readonly #loadDurations = new Histogram()
+  #averageLoadMs: number | undefined
+  #savedTimeMs = 0
+  /** The hits that `#savedTimeMs` includes. */
+  #creditedHits = 0
 
   /** `tookMs` is undefined if the loader returned nothing. */
   loadEnded(reason: (typeof LOAD_REASONS)[number], result: LoadResultName, tookMs: number | undefined): void {
     this.#loads[reason][result]++
-    if (tookMs !== undefined) this.#loadDurations.add(tookMs)
+    if (tookMs === undefined) return
+    this.#loadDurations.add(tookMs)
+    this.noteLoadTime(tookMs)
   }
 
-  stats(known: Pick<CacheStats, 'hasLoader' | 'evictions' | 'records' | 'bytes'>): CacheStats {
+  /** A load has taken so long, here or in another member. */
+  noteLoadTime(ms: number): void {
+    this.#creditHits()
+    const averageMs = this.#averageLoadMs ?? ms
+    this.#averageLoadMs = averageMs + (ms - averageMs) * LATEST_LOAD_WEIGHT
+  }
+
+  /** Hits are priced later, at the load time that held meanwhile. So a read does no work, and the total never falls. */
+  #creditHits(): void {
+    if (this.#averageLoadMs === undefined) return
+    const { near, local, primary, backup, stale } = this.reads
+    const hits = near + local + primary + backup + stale
+    this.#savedTimeMs += (hits - this.#creditedHits) * this.#averageLoadMs
+    this.#creditedHits = hits
+  }
+
+  stats(known: StoreStats & Pick<CacheStats, 'hasLoader'>): CacheStats {
+    this.#creditHits()
     return {
       reads: { ...this.reads },
       hitRatio: hitRatioOf(this.reads),
@@ -69,6 +112,7 @@ export class CacheCounters {
       deletes: this.deletes,
       loads: recordOf(LOAD_REASONS, reason => ({ ...this.#loads[reason] })),
       loadDurations: this.#loadDurations.durations(),
+      savedTimeMs: this.#savedTimeMs,
       ...known
     }
   }

@@ -406,6 +406,7 @@ export class Read implements OpenRead {
         return undefined
       case 'loaded':
         if (reply.expiresAtMs > this.#deps.meshClock.now()) this.#noteSeen(reply.stamp)
+        if (reply.loadMs > 0) this.request.definition.counters.noteLoadTime(reply.loadMs)
         return answerOf(reply, reply)
       default:
         throw unexpected(this.request.definition, reply)

@@ -70,9 +70,9 @@ export class LeasedLoads {
     this.#running.set(name, running)
     return running.done.then(async result => {
       this.#running.delete(name)
-      const { code, bytes, failure, ttlMs, negative, keep, backups } = result
+      const { code, bytes, failure, ttlMs, negative, keep, backups, loadMs = 0 } = result
       const target = { namespace: run.definition.namespace, key: run.encodedKey, lease, instanceId }
-      const kept = { ttlMs, negative, keep, backups }
+      const kept = { ttlMs, negative, keep, backups, loadMs }
       const message = { type: 'finishLoad', ...target, code, bytes, failure, ...kept } as const
       const sent = within(clock, RESULT_MS_MAX, this.#sendResult(primary, message)).then(isStored => {
         if (isStored) emitLoad(cacheEvents, target, result)

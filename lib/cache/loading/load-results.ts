@@ -38,7 +38,7 @@ export interface LoadResultsDeps
   readonly singleFlight: SingleFlight
   readonly loadBackoffs: LoadBackoffs
   readonly keyHistory: KeyHistory
-  readonly store: Pick<Store, 'value' | 'stampOf' | 'tombstoneOver' | 'excess'>
+  readonly store: Pick<Store, 'value' | 'stampOf' | 'tombstoneOver' | 'excess' | 'noteLoad'>
   readonly partitions: { isCaughtUp(partition: number): boolean; isSyncing(partition: number): boolean }
   /** Stores a loaded value. False if the store refuses it. */
   readonly keep: (record: StoredRecord) => boolean
@@ -136,7 +136,7 @@ export class LoadResults {
   #store(load: PendingLoad, result: LoadResult): StoredRecord | undefined {
     const { store, meshClock, loadRules } = this.#deps
     const { namespace, key, partition, stamp } = load
-    const { bytes, negative, backups, keep, isForeign } = result
+    const { bytes, negative, backups, keep, isForeign, loadMs } = result
     const ttlMsMax = isForeign ? result.ttlMs : loadRules.ttlMsMax({ namespace, key, lifetime: keep }, stampMs(stamp))
     // An early refresh of a doubtful row might get the old one again, and would keep it for the whole TTL.
     const terms = keep !== undefined && ttlMsMax < result.ttlMs ? { ...keep, ahead: 0 } : keep
@@ -162,8 +162,10 @@ export class LoadResults {
       if (this.#stored(namespace, key) !== undefined) this.#deps.keep({ ...record, ...ended })
       return undefined
     }
+    if (loadMs !== undefined) store.noteLoad(namespace, key, loadMs, meshClock.now())
     if (!this.#deps.keep(record)) return undefined
-    emitLoad(this.#deps.cacheEvents, load, result)
+    // The holder of a lease emits the event itself.
+    if (load.holder === undefined) emitLoad(this.#deps.cacheEvents, load, result)
     return record
   }
 
@@ -285,9 +287,9 @@ export class LoadResults {
 
   /** A result that is not stored has expired already, and no record has its version. */
   #loadedReply(result: LoadResult, stamp: number, stored?: StoredRecord | undefined): MessageOf<'loaded'> {
-    const { code, bytes, failure, negative, keep } = result
+    const { code, bytes, failure, negative, keep, loadMs = 0 } = result
     const expiresAtMs = stored === undefined ? this.#deps.meshClock.now() : freshUntil(stored)
-    return { type: 'loaded', code, bytes, failure, negative, stamp, expiresAtMs, tags: keep?.tags ?? NO_TAGS }
+    return { type: 'loaded', code, bytes, failure, negative, stamp, expiresAtMs, tags: keep?.tags ?? NO_TAGS, loadMs }
   }
 
   previous(namespace: string, key: string): MessageOf<'lease'>['previous'] {

@@ -37,7 +37,7 @@ export interface LoadResult extends LoadOutcome {
   readonly keep: LifetimeTerms | undefined
   /** The number of backups that the record has. */
   readonly backups: number
-  /** The duration of the loader, if it ran in this process. */
+  /** The duration of the loader, if it has returned a value. */
   readonly loadMs?: number
   readonly isAborted?: true
   /** It comes from `askOutside`, and not from the origin. */

@@ -101,6 +101,9 @@ const tagBytes = bytes(TAGS_BYTES_MAX, 'tags')
 /** The value that was stored when a load began. */
 const previous = optional(object({ stamp: real, expiresAtMs: real, stale: flag, bytes: valueBytes, tags: tagBytes }))
 
+/** How long the loader took to return the value. 0 if it has failed, or if the value comes from another region. */
+const loadMs = atMost(real, Number.MAX_SAFE_INTEGER, 'load time')
+
 const outcomeFields = {
   /** The result of a load: a value, or an error for every waiter. */
   code: oneOf(
@@ -225,7 +228,8 @@ export const LAYOUTS = {
     ttlMs: real,
     negative: flag,
     keep,
-    backups
+    backups,
+    loadMs
   },
   /** Gives an unused lease back. The next waiter may have it. */
   releaseLease: { lease: real, instanceId: real },
@@ -265,7 +269,7 @@ export const LAYOUTS = {
   /** The caller is to load the value itself, and to send the result as `finishLoad` under this lease. */
   lease: { lease: real, instanceId: real, reason, previous },
   /** The result of a load, and the version of the load. A value that was not stored has an expiry in the past. */
-  loaded: { ...outcomeFields, negative: flag, stamp: real, expiresAtMs: real, tags: tagBytes },
+  loaded: { ...outcomeFields, negative: flag, stamp: real, expiresAtMs: real, tags: tagBytes, loadMs },
   loadFinished: { stored: flag },
   notPrimary: {},
   /** The primary cannot tell yet, because it still waits for the records of other members (PROTOCOL P3). */

@@ -145,7 +145,7 @@ it('a few survivors of many small records keep no free rows, and all stay in the
   expect([...store.keysIn('free', copied, '', START_MS)]).toEqual(keysOf(copied))
   const evicted: string[] = []
   store.reportRemovalsTo({ ...NO_LISTENER, evicted: ({ key }) => evicted.push(key) })
-  store.evictOwn('free', Number.POSITIVE_INFINITY)
+  store.evictOwn(Number.POSITIVE_INFINITY, namespace => Number(namespace === 'free'))
   expect(evicted).toEqual(keysOf(own))
   store.expire(START_MS + 1)
   expect([store.size, store.bytes]).toEqual([0, 0])

@@ -28,7 +28,8 @@ const value = (bytes: number): Message => ({
   negative: false,
   stamp: 1,
   expiresAtMs: 1,
-  tags: new Uint8Array()
+  tags: new Uint8Array(),
+  loadMs: 1
 })
 
 describe('an outbox', () => {
