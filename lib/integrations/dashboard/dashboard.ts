@@ -168,7 +168,7 @@ class LivePage {
     if (name !== 'explain') return pageFile(name)
     const [cache, key] = [query.get('cache'), query.get('key')]
     if (!cache) return text(400, 'Expected a cache and a key. Write explain?cache=products&key=lamp')
-    const { caches } = await this.#sampler.current()
+    const caches = (await this.#sampler.current()).caches.map(({ name }) => name)
     if (caches.includes(cache))
       return json(await (key ? explainKey(this.#mesh, cache, key) : exampleOf(this.#mesh, cache)))
     return text(404, `No member has a cache '${cache.slice(0, 100)}'. There are: ${caches.join(', ') || 'none'}.`)

@@ -43,6 +43,15 @@ export interface MemberSample {
   readonly safeToStop: HealthCheck
 }
 
+/** One cache in all members that run now, since they started. */
+interface CacheSample extends Pick<CacheStats, 'bytes' | 'savedTimeMs' | 'reloadTimeMs'> {
+  readonly name: string
+  /** Null if there were no reads. */
+  readonly hitRatio: number | null
+  /** The time of all loads, including the reloads. */
+  readonly loadTimeMs: number
+}
+
 interface Lag {
   readonly name: string
   readonly lagMs: number
@@ -69,8 +78,8 @@ export interface Sample {
   readonly remoteReads: { readonly p50Ms: number; readonly p99Ms: number } | null
   readonly memoryBytes: number
   readonly memoryLimitBytes: number
-  /** The names of all caches that a member has declared or has records of. */
-  readonly caches: readonly string[]
+  /** All caches that a member has declared or has records of. */
+  readonly caches: readonly CacheSample[]
   /** The other regions, and how far they lag behind the changes here. */
   readonly regions: readonly Lag[]
   /** The databases that tell the mesh of their changes, and how far it is behind them. */
@@ -246,12 +255,31 @@ function stateOf(
 }
 
 function ratiosOf({ reads, readBuckets }: Tally): Pick<Sample, 'hitRatio' | 'remoteReads'> {
-  const all = sum(SOURCES, source => reads[source])
   const [p50Ms, p99Ms] = [quantileMs(readBuckets, 0.5), quantileMs(readBuckets, 0.99)]
   return {
-    hitRatio: all === 0 ? null : 1 - (reads.load + reads.miss + reads.failed) / all,
+    hitRatio: hitRatioOf(reads),
     remoteReads: p50Ms === undefined || p99Ms === undefined ? null : { p50Ms, p99Ms }
   }
+}
+
+function hitRatioOf(reads: Reads): number | null {
+  const all = sum(SOURCES, source => reads[source])
+  return all === 0 ? null : 1 - (reads.load + reads.miss + reads.failed) / all
+}
+
+function cachesOf(reports: readonly MemberStats[]): CacheSample[] {
+  const names = [...new Set(reports.flatMap(({ caches }) => Object.keys(caches)))].sort().sort(ownLast)
+  return names.map(name => {
+    const all = reports.flatMap(({ caches }) => (Object.hasOwn(caches, name) ? (caches[name] ?? []) : []))
+    return {
+      name,
+      hitRatio: hitRatioOf(sumOfReads(all.map(({ reads }) => reads))),
+      bytes: sum(all, ({ bytes }) => bytes),
+      savedTimeMs: sum(all, ({ savedTimeMs }) => savedTimeMs),
+      loadTimeMs: sum(all, ({ loadDurations }) => loadDurations.sumMs),
+      reloadTimeMs: sum(all, ({ reloadTimeMs }) => reloadTimeMs)
+    }
+  })
 }
 
 function contentsOf(
@@ -267,7 +295,7 @@ function contentsOf(
   return {
     memoryBytes: sum(known, ({ report }) => report.stats.memoryBytes),
     memoryLimitBytes: sum(known, ({ report }) => report.stats.memoryLimitBytes),
-    caches: [...new Set(known.flatMap(({ report }) => Object.keys(report.caches)))].sort().sort(ownLast),
+    caches: cachesOf(known.map(({ report }) => report)),
     // Each member tells the region of its own changes, so the one that lags most counts.
     regions: lagsOf(known, report => report.regions, Math.max),
     // One member reads the changes for all. The others hear of it a little later.

@@ -63,11 +63,17 @@ export const METRICS: readonly Metric[] = [
     'Rises: your database is slow. With `staleWhileRevalidate`, callers do not wait for it.',
     ({ loadDurations }) => histogramOf(loadDurations)
   ),
+  ofCaches(
+    'reload_time_seconds_total',
+    'Database time spent on loading values again that were evicted recently.',
+    'Rises steadily: more `memory` would save at least this much database time. If it stays flat, evictions cost little.',
+    ({ reloadTimeMs }) => reloadTimeMs / 1_000
+  ),
   // A member also evicts counts.
   ofMember(
     'evictionsTotal',
     'Values evicted to make room.',
-    'Rises steadily: memory is full, and values go before their time. Raise `memory`, or the `maxBytes` of the cache that `cachemesh_cache_evictions_total` names.'
+    'Rises steadily: memory is full, and values go before their time. `cachemesh_cache_evictions_total` names the cache. If it has no loader, raise `memory` or its `maxBytes`. Otherwise `cachemesh_reload_time_seconds_total` shows whether that pays.'
   ),
   ofMember(
     'memoryBytes',
@@ -143,6 +149,13 @@ export const METRICS: readonly Metric[] = [
     'Above 0: writes are lost. `CACHEMESH_ORIGIN_WRITES_LOST` in the logs says why.'
   ),
 
+  ofCaches(
+    'saved_time_seconds_total',
+    'Database time that hits have saved, estimated from the duration of recent loads.',
+    undefined,
+    ({ savedTimeMs }) => savedTimeMs / 1_000
+  ),
+  ofCaches('reloads_total', 'Loads of values that were evicted recently.', undefined, ({ reloads }) => reloads),
   ofCaches('writes_total', 'Values written.', undefined, ({ writes }) => writes),
   ofCaches('deletes_total', 'Values deleted.', undefined, ({ deletes }) => deletes),
   ofCaches('cache_records', 'Records in this member, backups included.', undefined, ({ records }) => records),

@@ -3,6 +3,8 @@ import type { Member, MemberStats, Mesh, MeshEvents } from '../../../lib/index.t
 
 export const NO_READS = { near: 0, local: 0, primary: 0, backup: 0, stale: 0, load: 0, miss: 0, failed: 0 }
 
+const COSTS = { bytes: 1_000, savedTimeMs: 90_000, loadDurations: { sumMs: 4_000 }, reloadTimeMs: 300 }
+
 export function memberOf(pid: number, more: Partial<Member> = {}): Member {
   const facts = { addresses: [], zone: undefined, host: 'web', weight: 1, status: 'alive', self: pid === 1 } as const
   return { id: `id${pid}`, name: `web[${pid}]`, pid, relay: undefined, ...facts, ...more }
@@ -29,7 +31,7 @@ export function reportOf(pid: number, counts: Counts = {}): MemberStats {
       ...{ primaryPartitions: 100, records: 10, memoryBytes: 1_000, memoryLimitBytes: 5_000 },
       ...{ partitionsToFetch: 0, recordsPulledTotal: 0, ...stats }
     },
-    caches: { products: { hasLoader, reads: { ...NO_READS, ...reads }, loads: { miss: results } } },
+    caches: { products: { hasLoader, reads: { ...NO_READS, ...reads }, loads: { miss: results }, ...COSTS } },
     calls: { read: { buckets: readBuckets } },
     hotKeys: [],
     regions,

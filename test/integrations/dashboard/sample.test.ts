@@ -24,7 +24,14 @@ describe('a sample', () => {
     const [stats] = Object.values(report.caches) as [CacheStats]
     const caches = { 'cachemesh/postgres': stats, products: stats, carts: stats }
     const sample = new Tallies().sample({ name: 'shop', members: [one] }, [{ ...report, caches }], 0, 0)
-    expect(sample.caches).toEqual(['carts', 'products', 'cachemesh/postgres'])
+    expect(sample.caches.map(({ name }) => name)).toEqual(['carts', 'products', 'cachemesh/postgres'])
+  })
+
+  it('adds up the memory and the database time of each cache', () => {
+    const reports = [reportOf(1, { reads: { near: 7, load: 1 } }), reportOf(2, { reads: { load: 2 } })]
+    expect(new Tallies().sample({ name: 'shop', members: [one, two] }, reports, 0, 0).caches).toEqual([
+      { name: 'products', hitRatio: 0.7, bytes: 2_000, savedTimeMs: 180_000, loadTimeMs: 8_000, reloadTimeMs: 600 }
+    ])
   })
 
   it('has rates since the sample before', () => {

@@ -1,6 +1,12 @@
 /** Numbers and times as people read them, and the elements that show them. */
 
 const [KB, MB, GB] = [1024, 1024 ** 2, 1024 ** 3]
+const TIME_UNITS = [
+  [86_400_000, 'days'],
+  [3_600_000, 'h'],
+  [60_000, 'min'],
+  [1_000, 's']
+]
 const whole = new Intl.NumberFormat('en', { maximumFractionDigits: 0 })
 const small = new Intl.NumberFormat('en', { maximumFractionDigits: 1 })
 const tiny = new Intl.NumberFormat('en', { maximumSignificantDigits: 2 })
@@ -24,6 +30,12 @@ export const keyText = key => (typeof key === 'string' ? key : JSON.stringify(ke
 export function bytesText(bytes) {
   const [unit, name] = bytes < MB ? [KB, 'KB'] : bytes < GB ? [MB, 'MB'] : [GB, 'GB']
   return `${(bytes < 10 * unit ? small : whole).format(bytes / unit)} ${name}`
+}
+
+/** A total of time, in the largest unit that leaves at least two of it. */
+export function durationText(ms) {
+  const [unit, name] = TIME_UNITS.find(([unit]) => ms >= 2 * unit) ?? [1, 'ms']
+  return `${(ms < 10 * unit ? small : whole).format(ms / unit)} ${name}`
 }
 
 export const byId = id => document.getElementById(id)

@@ -19,7 +19,8 @@ export function ask(cache, key) {
   void explain()
 }
 
-export function showCaches({ caches }) {
+export function showCaches(sample) {
+  const caches = sample.caches.map(({ name }) => name)
   const known = [...cacheChoice.options].map(({ value }) => value)
   if (known.join('\n') === caches.join('\n')) return
   const chosen = cacheChoice.value

@@ -1,6 +1,6 @@
-/** The parts of the dashboard that are words and numbers: sources, members, events, hot keys. */
+/** The parts of the dashboard that are words and numbers: sources, members, caches, events, hot keys. */
 import { isHeard, sortOut } from './crowd.js'
-import { bytesText, byId, countText, element, keyText, rateText, setText, shareText, timeText } from './format.js'
+import { bytesText, byId, countText, durationText, element, keyText, percentText, rateText, setText, shareText, timeText } from './format.js'
 
 const EVENTS_MAX = 60
 
@@ -112,6 +112,26 @@ export function showLags(id, lags) {
     return element('li', '', element('div', 'row', element('span', '', name), verdict))
   })
   byId(`${id}-list`).replaceChildren(...rows)
+}
+
+/** Rows are kept while the caches stay the same, so that a selection is not lost each second. */
+export function showCacheTable({ caches }) {
+  const body = byId('caches-rows')
+  const lines = caches.map(cacheLine)
+  if (body.rows.length !== lines.length) body.replaceChildren(...lines.map(newCacheRow))
+  for (const [row, line] of lines.entries()) for (const [cell, text] of line.entries()) setText(body.rows[row].cells[cell], text)
+}
+
+function cacheLine({ name, hitRatio, bytes, savedTimeMs, loadTimeMs, reloadTimeMs }) {
+  const times = [savedTimeMs, loadTimeMs, reloadTimeMs]
+  const hasLoaded = times.some(ms => ms > 0)
+  return [name, hitRatio === null ? '–' : percentText(hitRatio), bytesText(bytes), ...times.map(ms => (hasLoaded ? durationText(ms) : '–'))]
+}
+
+function newCacheRow([, ...numbers]) {
+  const name = element('th')
+  name.scope = 'row'
+  return element('tr', '', name, ...numbers.map(() => element('td', 'number')))
 }
 
 /** The newest event is first. A long warning shows its beginning, and the rest after a click. */

@@ -3,7 +3,7 @@ import { showActions } from './buttons.js'
 import { Charts } from './charts.js'
 import { Dots } from './dots.js'
 import { ask, showCaches, showExample } from './key-box.js'
-import { addEvent, MemberList, showHotKeys, showLags, showMetrics } from './lists.js'
+import { addEvent, MemberList, showCacheTable, showHotKeys, showLags, showMetrics } from './lists.js'
 import { Ring } from './ring.js'
 import { byId, countText, prefersStill, setText } from './format.js'
 
@@ -26,6 +26,7 @@ function show(sample) {
   showLags('regions', sample.regions)
   showLags('origins', sample.origins)
   charts.update(sample)
+  showCacheTable(sample)
   showCaches(sample)
   void showExample(sample)
   showHotKeys(sample, ask)
