@@ -192,7 +192,7 @@ describe('room in a store with copies', () => {
     follow(store, record('copy', { partition: 1 }))
     store.put(record('k1'))
     store.put(record('k2'))
-    expect(() => store.put(record('k3', { bytes: new Uint8Array(100 + ONE) }))).toThrow('broken listener')
+    expect(() => store.put(record('k3', { bytes: new Uint8Array(110 + ONE) }))).toThrow('broken listener')
     store.drop('n', 'k3')
     expect([givenUp, store.size]).toEqual([[1], 0])
   })
