@@ -13,6 +13,7 @@ import { machineFacts, projectFolder } from './adapters/environment.ts'
 import { announcedHosts, besideFirstPort } from './adapters/listen-address.ts'
 import { nodeNetwork, secretsFor, secretsOf } from './adapters/network.ts'
 import { detachHere, keepAliveWhile, nodeClock, nodeLog, nodeRandom, safeLog } from './adapters/node-runtime.ts'
+import { zlibCompressor } from './adapters/zlib.ts'
 import type { Mesh } from './api/mesh.ts'
 import { type MeshOptions, type MeshSettings, meshSettings, optionsInBuild } from './api/mesh-options.ts'
 import { awaited, hasCallers } from './base/async.ts'
@@ -211,6 +212,7 @@ async function portsOf(settings: MeshSettings): Promise<Ports> {
   const network = await nodeNetwork(settings, log)
   return {
     ...{ ...network, clock: nodeClock(), random: nodeRandom(), detach: detachHere(), log, tracing: nodeTracing },
+    compressor: zlibCompressor,
     secretsFor: purpose => secretsFor(purpose, settings, log)
   }
 }

@@ -2,6 +2,7 @@
 
 import { nodeTracing } from './adapters/diagnostics.ts'
 import { detachHere, drained } from './adapters/node-runtime.ts'
+import { zlibCompressor } from './adapters/zlib.ts'
 import { checkNames, wholeNumber } from './api/validate.ts'
 import { useVirtualTime } from './base/async.ts'
 import { refuse } from './base/errors.ts'
@@ -20,5 +21,6 @@ export function cluster(size: number, options: ClusterOptions): Cluster {
   checkNames(options, OPTIONS, 'cluster')
   wholeNumber(size, 'the size of cluster', 1, MEMBERS_MAX, 'Write cluster(3, { seed: 1 }).')
   useVirtualTime()
-  return new Cluster(size, options, { drain: drained, detach: detachHere(), tracing: nodeTracing })
+  const engine = { drain: drained, detach: detachHere(), compressor: zlibCompressor, tracing: nodeTracing }
+  return new Cluster(size, options, engine)
 }

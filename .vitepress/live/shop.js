@@ -5,6 +5,7 @@
  * The simulator makes its own time. Here it follows the clock of the browser.
  */
 import { popularProduct } from '../../demo/catalogue.ts'
+import { zlibCompressor } from '../../lib/adapters/zlib.ts'
 import { noTracing } from '../../lib/base/ports/tracing.ts'
 import { Cluster } from '../../lib/sim/cluster.ts'
 import { Process } from '../../lib/sim/world.ts'
@@ -34,7 +35,7 @@ export class Shop {
       options: index => (index === 0 ? { host: 'dashboard', weight: 0 } : { host: `shop-${index}` }),
       start: mesh => mesh.cache('products', { ttl: '10m', load: id => this.#load(id) })
     },
-    { drain, detach: work => work(), tracing: noTracing }
+    { drain, detach: work => work(), compressor: zlibCompressor, tracing: noTracing }
   )
   #wallClock = this.#cluster.world.clockOf(new Process('clock on the wall', 0))
 

@@ -3,6 +3,7 @@
  * A second declaration may bring new functions, but no other options.
  */
 
+import { withCompression } from '../base/codec/compression.ts'
 import type { KeyPart } from '../base/codec/keys.ts'
 import { got, MeshError } from '../base/errors.ts'
 import { CacheCounters, type CacheStats, recordOf, STORE_STATS, totalsOf } from '../base/observe/cache-counters.ts'
@@ -36,7 +37,7 @@ const NO_USAGE = recordOf(STORE_STATS, () => 0)
 
 /** `load` or `loadMany`. */
 type Loader<K, C, R> = (key: K, context: C, within?: Within) => R
-type SharedDeps = CacheHandleDeps & Pick<Context, 'catalog' | 'detach'>
+type SharedDeps = CacheHandleDeps & Pick<Context, 'catalog' | 'compressor' | 'detach'>
 
 /** A function with a cache for its results. The key is the list of its arguments. */
 export interface Cached<A extends KeyPart[], R> {
@@ -69,7 +70,8 @@ export class CacheRegistry {
     for (const option of LIFETIMES) this.#deps.shortTtls.check(options?.[option], option, 'cache', name)
     if (known !== undefined && !known.definition.isBare) checkRedefinition(known.definition, definition, 'cache')
     // A declaration without one of these functions keeps that of the declaration before.
-    const { load, loadMany, writer, merge, tagsOf, codec, counters } = known?.definition ?? {}
+    const { load, loadMany, writer, merge, tagsOf, counters } = known?.definition ?? {}
+    const { serializer } = options?.codec === undefined ? (known?.definition ?? definition) : definition
     const current = {
       ...definition,
       counters: counters ?? definition.counters,
@@ -78,7 +80,8 @@ export class CacheRegistry {
       loadMany: definition.load === undefined ? loadMany : this.#detached(definition.loadMany),
       writer: definition.writer ?? writer,
       tagsOf: definition.tagsOf ?? tagsOf,
-      codec: options?.codec === undefined ? (codec ?? definition.codec) : definition.codec,
+      serializer,
+      codec: withCompression(serializer, this.#deps.compressor, definition.compress),
       merge: options?.merge === 'latest' ? undefined : (this.#detachedMerge(definition.merge) ?? merge)
     }
     if (!definition.isBare) this.#deps.catalog.declare(current)

@@ -3,6 +3,7 @@
  * here, before anything is sent.
  */
 
+import { uncompressedLength } from '../base/codec/compression.ts'
 import { encodeKey, type Key } from '../base/codec/keys.ts'
 import { rowVersionText } from '../base/codec/numbers.ts'
 import { checkTags } from '../base/codec/tags.ts'
@@ -145,10 +146,11 @@ export function addressOf({ name, namespace }: CacheDefinition, key: Key): { nam
 
 function bytesOf({ name, codec, valueBytesMax }: CacheDefinition, key: Key, value: unknown): Uint8Array {
   const bytes = codec.encode(value, { cache: name, key: String(key) })
-  if (bytes.length <= valueBytesMax) return bytes
+  const length = uncompressedLength(bytes)
+  if (length <= valueBytesMax) return bytes
   throw new MeshError(
     'ERR_MESH_VALUE_TOO_LARGE',
-    `Expected a value of at most ${valueBytesMax} bytes, got ${bytes.length}. Raise maxValueBytes of cache '${name}', or cache something smaller.`,
+    `Expected a value of at most ${valueBytesMax} bytes, got ${length}. Raise maxValueBytes of cache '${name}', or cache something smaller.`,
     { cache: name, key: String(key) }
   )
 }

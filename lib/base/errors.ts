@@ -26,12 +26,12 @@ export const ERROR_CODES = {
     todo: 'Build the key from the ids that name the entry; hash a long one.'
   },
   ERR_MESH_VALUE: {
-    when: 'A value would not survive encoding (undefined, a function, a promise, a class instance, a cycle, a key `__proto__`, half a surrogate pair), stored bytes cannot be decoded, a counter would leave the range of exact numbers, or a command of `apply` does not suit the value or its arguments.',
+    when: 'A value would not survive encoding (undefined, a function, a promise, a class instance, a cycle, a key `__proto__`, half a surrogate pair), stored bytes cannot be decoded or decompressed, a counter would leave the range of exact numbers, or a command of `apply` does not suit the value or its arguments.',
     retryable: false,
     todo: 'Store plain data, or give the cache a codec; the message has the path.'
   },
   ERR_MESH_VALUE_TOO_LARGE: {
-    when: 'A value is larger than maxValueBytes, or than all that its primary may hold of the cache; or a message of a topic is over 64 KiB.',
+    when: 'A value is larger than maxValueBytes before compression, or larger than all that its primary may hold of the cache; or a message of a topic is over 64 KiB.',
     retryable: false,
     todo: 'Raise the limit that the message names, or cache something smaller.'
   },

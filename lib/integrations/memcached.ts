@@ -11,7 +11,7 @@ import { Connection } from './server/connection.ts'
 import { type ProtocolServer, startServer } from './server/listen.ts'
 import { checkMesh } from './shared/check-mesh.ts'
 
-type CacheOption = 'maxBytes' | 'backups' | 'backupAcks' | 'persist'
+type CacheOption = 'maxBytes' | 'compress' | 'backups' | 'backupAcks' | 'persist'
 
 export interface MemcachedServerOptions extends Pick<CacheOptions<unknown, StoredKey>, CacheOption> {
   /** A socket file. Only processes of this user can open it. */

@@ -18,7 +18,7 @@ import { type Database, type Databases, SERVER_CACHE, type StoredKey } from './r
 import { checkAddress, type ProtocolServer, type ServerAddress, startServer } from './server/listen.ts'
 import { checkMesh } from './shared/check-mesh.ts'
 
-type CacheOption = 'maxBytes' | 'backups' | 'backupAcks' | 'persist' | 'regions'
+type CacheOption = 'maxBytes' | 'compress' | 'backups' | 'backupAcks' | 'persist' | 'regions'
 
 export interface RedisServerOptions extends ServerAddress, Pick<CacheOptions<unknown, StoredKey>, CacheOption> {
   /** The name of the cache. `SELECT 1` chooses the cache with `:1` behind this name. Default 'redis'. */

@@ -2,10 +2,12 @@
  * The lower half of a member: its clocks, the way to other members, and who they are. The result is the context that
  * every other module gets.
  */
+
 import type { MeshSettings } from '../api/mesh-options.ts'
 import { CacheEventBus } from '../base/observe/cache-events.ts'
 import { ThrottledLog } from '../base/observe/log.ts'
 import { Stats } from '../base/observe/stats.ts'
+import type { Compressor } from '../base/ports/compressor.ts'
 import type { PubSub } from '../base/ports/pubsub.ts'
 import type { Clock, Detach, Logger, Random } from '../base/ports/runtime.ts'
 import { noTracing, type Tracing } from '../base/ports/tracing.ts'
@@ -34,6 +36,7 @@ export interface Ports {
   readonly transport: Transport
   readonly pubsub: PubSub
   readonly detach: Detach
+  readonly compressor: Compressor
   readonly log: Logger
   /** The strings of `mesh.secretsFor`. */
   readonly secretsFor: (purpose: string) => Promise<string[]>
@@ -87,11 +90,11 @@ export function buildContext(ports: Ports, settings: MeshSettings) {
 }
 
 function buildRuntime(ports: Ports, settings: MeshSettings): Runtime {
-  const { clock, random, transport, pubsub, detach, log, tracing = noTracing } = ports
+  const { clock, random, transport, pubsub, detach, compressor, log, tracing = noTracing } = ports
   const { name: mesh, region, timeoutMs, tombstoneTtlMs } = settings
   const stats = new Stats()
   return {
-    ...{ mesh, region, timeoutMs, tombstoneTtlMs, clock, random, pubsub, detach, log, stats, tracing },
+    ...{ mesh, region, timeoutMs, tombstoneTtlMs, clock, random, pubsub, detach, compressor, log, stats, tracing },
     self: transport.self,
     instanceId: random.integer(Number.MAX_SAFE_INTEGER),
     meshClock: new MeshClock(clock),

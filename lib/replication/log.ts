@@ -4,7 +4,9 @@
  * As a follower, this member stores entries as the primary has them. As the primary, it merges the entries of others:
  * `state/verdict.ts` decides, and the cache may combine two values that were written apart (PROTOCOL P8).
  */
+
 import { disregard } from '../base/async.ts'
+import { isSameValue } from '../base/codec/compression.ts'
 import { decodeTags, encodeTags, isTag, NO_TAGS, TAGS_MAX } from '../base/codec/tags.ts'
 import { VALUE_BYTES_MAX } from '../base/codec/values.ts'
 import { errorText } from '../base/thrown.ts'
@@ -38,7 +40,7 @@ export const SAME_END_MS = 100
 /** A tombstone tells the end of a record to members whose older record is not known here. */
 const NOTICE_MS = 1_000
 
-export interface StoreLogDeps extends Pick<Context, 'meshClock' | 'stats' | 'catalog' | 'throttledLog'> {
+export interface StoreLogDeps extends Pick<Context, 'meshClock' | 'stats' | 'catalog' | 'compressor' | 'throttledLog'> {
   readonly store: Store
   readonly dedupTable: DedupTable
   /** A record of another member was taken in, or was merged with the own one. */
@@ -250,7 +252,7 @@ export class StoreLog implements Log {
 
   /** The value that `merge` of the cache makes of two values that were written apart. */
   #mergedValue(own: StoredRecord, other: StoredRecord, isOlder: boolean): Uint8Array | undefined {
-    const { catalog, meshClock, stats, throttledLog } = this.#deps
+    const { catalog, compressor, meshClock, stats, throttledLog } = this.#deps
     const [earlier, later] = own.stamp > other.stamp ? [other, own] : [own, other]
     const { merge, mergeOlder, codec, name, load } = catalog.definition(own.namespace) ?? {}
     if (isOlder && mergeOlder === undefined) return undefined
@@ -274,6 +276,8 @@ export class StoreLog implements Log {
       const merged = isOlder ? mergeOlder?.(entryFor(earlier), entryFor(later)) : merge(entryFor(own), entryFor(other))
       disregard(merged)
       const bytes = codec.encode(merged, location)
+      // Its writer may compress differently, and `mergeValues` must see that the value is not new.
+      if (isSameValue(compressor, bytes, later.bytes)) return later.bytes
       if (bytes.length <= VALUE_BYTES_MAX) return bytes
       throw new Error(`its result has ${bytes.length} bytes, and a value may have ${VALUE_BYTES_MAX}`)
     } catch (err) {

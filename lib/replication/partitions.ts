@@ -57,6 +57,7 @@ export interface PartitionsDeps
     | 'stats'
     | 'topology'
     | 'catalog'
+    | 'compressor'
     | 'versions'
     | 'throttledLog'
   > {

@@ -17,6 +17,7 @@ import type { Mesh } from '../api/mesh.ts'
 import { type MeshOptions, meshSettings } from '../api/mesh-options.ts'
 import { checkNames } from '../api/validate.ts'
 import { got, MeshError, refuse } from '../base/errors.ts'
+import type { Compressor } from '../base/ports/compressor.ts'
 import type { Detach, Random } from '../base/ports/runtime.ts'
 import { noLog } from '../base/ports/runtime.ts'
 import type { Tracing } from '../base/ports/tracing.ts'
@@ -60,6 +61,7 @@ export interface ClusterOptions {
 export interface Engine {
   readonly drain: () => Promise<void>
   readonly detach: Detach
+  readonly compressor: Compressor
   readonly tracing: Tracing
 }
 
@@ -307,6 +309,7 @@ export class Cluster {
       transport,
       pubsub: this.network.pubsub(process, id),
       detach: this.#engine.detach,
+      compressor: this.#engine.compressor,
       tracing: this.#engine.tracing,
       log: settings.log || noLog,
       tableOf: (...terms: Parameters<typeof buildTable>) => {

@@ -1,5 +1,6 @@
 /** Helpers of all scenarios: a mesh that has formed, keys with a known primary, and the outcome of calls. */
 
+import { zlibCompressor } from '../../lib/adapters/zlib.ts'
 import type { Cache } from '../../lib/api/cache.ts'
 import type { CacheOptions } from '../../lib/api/cache-options.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
@@ -61,6 +62,7 @@ export function newcomer(t: Cluster, source: DiscoverySource, o: Newcomer = {}):
     // Without a link, real gossip would not arrive either.
     pubsub: noPubSub,
     detach: (work: () => unknown) => work() as never,
+    compressor: zlibCompressor,
     secretsFor: async () => [],
     log
   }

@@ -5,6 +5,7 @@
  * - Bytes stay as they are.
  * - The codec of a cache has a format of its own. So a process without that codec reports an error and does not guess.
  * - A Map, a Set or an array may have edits behind it (`edits.ts`).
+ * - A compressed value contains one of the other formats (`compression.ts`).
  * - Everything else is MessagePack. A check first refuses values that would come back changed.
  *
  * A value is also encoded in a mesh of one member, and for the process that has loaded it. Otherwise a value that does
@@ -30,7 +31,7 @@ import { checkPlain, fromPlain, kindOf, toPlain } from './rich-types.ts'
 export const VALUE_BYTES_MAX = 14 * 1024 ** 2
 
 /** The place of a value, for errors: a key of a cache, or a topic. */
-type ValueLocation = { readonly cache: string; readonly key: string } | { readonly topic: string }
+export type ValueLocation = { readonly cache: string; readonly key: string } | { readonly topic: string }
 
 /** `allowUndefined` is true for the value of a loader. `set` does not accept undefined. */
 type EncodeContext = ValueLocation & { readonly allowUndefined?: boolean | undefined }
@@ -52,7 +53,16 @@ export interface UserCodec {
 }
 
 /** The first byte of an encoded value. Members send these numbers to each other: append, never change. */
-const FORMAT = { undefined: 0, plain: 1, buffer: 2, custom: 3, uint8Array: 4, rich: 5, edited: 6 } as const
+export const FORMAT = {
+  undefined: 0,
+  plain: 1,
+  buffer: 2,
+  custom: 3,
+  uint8Array: 4,
+  rich: 5,
+  edited: 6,
+  compressed: 7
+} as const
 
 const packr = new Packr({
   useRecords: false,
@@ -214,7 +224,7 @@ let shared = new ArrayBuffer(SHARED_BYTES)
 let sharedTaken = 0
 
 /** The caller must write all bytes, because large memory is not zeroed. */
-function memoryFor(length: number): Uint8Array {
+export function memoryFor(length: number): Uint8Array {
   if (length > SMALL_BYTES_MAX) return allocateBytes(length)
   if (sharedTaken + length > SHARED_BYTES) {
     shared = new ArrayBuffer(SHARED_BYTES)
@@ -257,7 +267,7 @@ function valueError(at: ValueLocation, problem: string, cause?: unknown): MeshEr
 /** Stored bytes cannot be decoded in this process. A read with a loader can do without them. */
 export class Undecodable extends MeshError {}
 
-function decodeError(at: ValueLocation | undefined, problem: string, todo: string, cause?: unknown): MeshError {
+export function decodeError(at: ValueLocation | undefined, problem: string, todo: string, cause?: unknown): MeshError {
   const name = at === undefined ? 'stored value' : 'topic' in at ? nameOf(at) : `stored ${nameOf(at)}`
   return new Undecodable('ERR_MESH_VALUE', `${name} cannot be decoded: ${problem}; ${todo}`, {
     ...(at === undefined ? {} : detailOf(at)),

@@ -6,6 +6,7 @@
  *
  * Each value goes to at least one caller in each turn. With one line for all, values could arrive faster than they leave.
  */
+import { uncompressedLength } from '../../base/codec/compression.ts'
 import type { Clock } from '../../base/ports/runtime.ts'
 import type { Answer } from './read-request.ts'
 
@@ -36,7 +37,7 @@ export class Handout {
   }
 
   give(answer: Answer | undefined, caller: Receiver): void {
-    if (answer === undefined || answer.bytes.length <= SMALL_BYTES_MAX) return serve(caller, answer)
+    if (answer === undefined || uncompressedLength(answer.bytes) <= SMALL_BYTES_MAX) return serve(caller, answer)
     const line = this.#lines.get(answer.bytes)
     if (line === undefined) {
       serve(caller, answer)

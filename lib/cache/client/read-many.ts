@@ -9,7 +9,9 @@
  *
  * If a primary is silent, its keys get single reads too, which ask the backups and load in time.
  */
+
 import { pause, unlessAborted } from '../../base/async.ts'
+import { uncompressedLength } from '../../base/codec/compression.ts'
 import type { Key } from '../../base/codec/keys.ts'
 import { Undecodable } from '../../base/codec/values.ts'
 import { MeshError } from '../../base/errors.ts'
@@ -343,7 +345,7 @@ function taken(
   stored: Stored | NearEntry
 ): KeyState {
   if (needsBytes === false) return { value: !stored.negative }
-  if (!budget.take('owner' in stored ? stored.byteLength : stored.bytes.length)) return 'absent'
+  if (!budget.take('owner' in stored ? stored.byteLength : uncompressedLength(stored.bytes))) return 'absent'
   try {
     const value = decodeAnswer(definition, keys[index] as Key, stored)
     budget.takeItemsOf(value)

@@ -5,7 +5,9 @@
  * and all must get the same. So values and errors are encoded even for this process. Otherwise `instanceof` would work
  * only for keys that are loaded where the caller is.
  */
+
 import { NO_BYTES } from '../../base/bytes.ts'
+import { uncompressedLength } from '../../base/codec/compression.ts'
 import { decodeFailure, encodeFailure } from '../../base/codec/errors.ts'
 import type { Key } from '../../base/codec/keys.ts'
 import { decodeTags } from '../../base/codec/tags.ts'
@@ -181,7 +183,9 @@ export function loaded(deps: LoadDeps, run: LoadRun, value: unknown, chosen: Cho
       bytes,
       failure: '',
       negative,
-      ttlMs: fits(deps, definition, bytes) ? jittered(deps, definition, keepMs) : Math.min(0, keepMs),
+      ttlMs: fits(deps, definition, uncompressedLength(bytes))
+        ? jittered(deps, definition, keepMs)
+        : Math.min(0, keepMs),
       keep: keepTermsOf(negative ? undefined : definition, tags),
       backups: definition.backups,
       loadMs
@@ -195,13 +199,13 @@ export function loaded(deps: LoadDeps, run: LoadRun, value: unknown, chosen: Cho
 }
 
 /** False for a value above `maxValueBytes`. Its callers get it, because the limit is only for the cache. */
-function fits(deps: LoadDeps, definition: CacheDefinition, bytes: Uint8Array): boolean {
-  if (bytes.length <= definition.valueBytesMax) return true
+function fits(deps: LoadDeps, definition: CacheDefinition, valueBytes: number): boolean {
+  if (valueBytes <= definition.valueBytesMax) return true
   deps.stats.valuesTooLargeTotal++
   // Each read loads such a value again.
   deps.throttledLog.warn(
     { err: 'too large', type: `values of ${definition.name}`, code: 'CACHEMESH_VALUE_TOO_LARGE' },
-    `a loaded value of cache '${definition.name}' has ${bytes.length} bytes, more than maxValueBytes (${definition.valueBytesMax}): its callers get it, and it is not stored`
+    `a loaded value of cache '${definition.name}' has ${valueBytes} bytes, more than maxValueBytes (${definition.valueBytesMax}): its callers get it, and it is not stored`
   )
   return false
 }

@@ -9,6 +9,7 @@
 
 import type { LRUCache } from 'lru-cache'
 import { NO_BYTES } from '../../base/bytes.ts'
+import { uncompressedLength } from '../../base/codec/compression.ts'
 import { decodeRepacked, mayRepack, repack } from '../../base/codec/repack.ts'
 import { NO_TAGS } from '../../base/codec/tags.ts'
 import { freeze } from '../../base/codec/values.ts'
@@ -63,6 +64,7 @@ export interface NearEntry extends FetchedValue, Counted {
   readonly partition: number
   /** Empty once the value is `repacked`. */
   bytes: Uint8Array
+  /** The length of the encoded value before compression. */
   readonly byteLength: number
   /** An invalidated entry has `NO_LEASE`. It stays, because a large `Map` is slow if one key comes and goes. */
   lease: HeldLease
@@ -207,7 +209,7 @@ export class NearCache {
       // Copies, because the frame or the store uses this memory again.
       bytes: new Uint8Array(value.bytes),
       tags: tags.length === 0 ? NO_TAGS : new Uint8Array(tags),
-      byteLength: value.bytes.length,
+      byteLength: uncompressedLength(value.bytes),
       namespace: this.#definition.namespace,
       key,
       partition,

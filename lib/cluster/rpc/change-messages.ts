@@ -66,12 +66,13 @@ export const CHANGE_LAYOUTS = {
   },
   touch: { ...name, ttlMs: real, ...backupFields },
   add: { ...name, by: real, ttlMs: real, ...backupFields },
-  /** Runs a command of `structures/commands.ts` on the value. `ttlMs` and `keep` are for a new value. */
+  /** Runs a command of `structures/commands.ts` on the value. `compress`, `ttlMs` and `keep` are for a new value. */
   apply: {
     ...name,
     command: text(32, 'command'),
     arguments: listOf(valueBytes, ARGUMENTS_MAX, 'arguments'),
     bytesMax: count,
+    compress: flag,
     ttlMs: real,
     keep,
     ...backupFields

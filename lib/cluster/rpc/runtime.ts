@@ -1,7 +1,9 @@
 /** The clocks, metrics and logs of one member, and who it is. */
+
 import type { CacheEventBus } from '../../base/observe/cache-events.ts'
 import type { ThrottledLog } from '../../base/observe/log.ts'
 import type { Stats } from '../../base/observe/stats.ts'
+import type { Compressor } from '../../base/ports/compressor.ts'
 import type { PubSub } from '../../base/ports/pubsub.ts'
 import type { Clock, Detach, Logger, Random } from '../../base/ports/runtime.ts'
 import type { Tracing } from '../../base/ports/tracing.ts'
@@ -20,6 +22,7 @@ export interface Runtime {
   readonly meshClock: MeshClock
   readonly random: Random
   readonly detach: Detach
+  readonly compressor: Compressor
   readonly pubsub: PubSub
   readonly stats: Stats
   readonly tracing: Tracing

@@ -118,6 +118,11 @@ export interface CacheDefinition {
   readonly name: string
   /** Name and version as one string. Records and requests carry it. */
   readonly namespace: string
+  /** MessagePack, or the codec of the application. */
+  readonly serializer: ValueCodec
+  /** This process compresses the large values that it writes. */
+  readonly compress: boolean
+  /** Encodes and decodes the values. It is `serializer`, to which `CacheRegistry` adds compression. */
   readonly codec: ValueCodec
   readonly ttlMs: number
   readonly negativeTtlMs: number
@@ -175,6 +180,7 @@ const NOT_COMPARED = new Set<keyof CacheDefinition>([
   'load',
   'loadMany',
   'tagsOf',
+  'serializer',
   'codec',
   'writer',
   'merge',

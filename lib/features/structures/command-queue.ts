@@ -11,7 +11,9 @@
  *
  * Work counts in bytes and not in time. So commands wait only in a burst, however slow the machine is.
  */
+
 import { recordName } from '../../base/bytes.ts'
+import { uncompressedLength } from '../../base/codec/compression.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { ChangeQueue } from '../../cache/primary/changes.ts'
 import { changeBytes } from '../../cluster/rpc/frame.ts'
@@ -100,7 +102,8 @@ export class CommandQueue implements ChangeQueue {
   #isHeavy({ namespace, key, command }: ChangeOf<'apply'>): boolean {
     if (traitOf(command) === 'enlarges') return true
     const { store, meshClock } = this.#deps
-    return (store.valueInPlace(namespace, key, meshClock.now())?.bytes.length ?? 0) > SMALL_BYTES_MAX
+    const found = store.valueInPlace(namespace, key, meshClock.now())
+    return found !== undefined && uncompressedLength(found.bytes) > SMALL_BYTES_MAX
   }
 
   add(peer: PeerId, signed: SignedChange, make: () => void): boolean {

@@ -1,4 +1,7 @@
 /** Runs a command at the primary of its key: it reads the record, runs the pure function, and writes the result. */
+
+import { compressed, withCompression } from '../../base/codec/compression.ts'
+import { defaultCodec, type ValueCodec } from '../../base/codec/values.ts'
 import { type Changes, type Made, only } from '../../cache/primary/changes.ts'
 import type { Change, ChangeOf, ChangeResult, MessageOf } from '../../cluster/rpc/messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
@@ -9,27 +12,29 @@ import { traitOf } from './commands.ts'
 import { LiveValues } from './live-values.ts'
 import { run, type Written } from './run.ts'
 
-export interface CommandRunnerDeps extends Pick<Context, 'meshClock' | 'random'> {
+export interface CommandRunnerDeps extends Pick<Context, 'compressor' | 'meshClock' | 'random'> {
   readonly changes: Changes
   readonly queue: Pick<CommandQueue, 'worked'>
 }
 
 export class CommandRunner {
   readonly #deps: CommandRunnerDeps
+  readonly #codec: ValueCodec
   readonly #liveValues = new LiveValues()
 
   constructor(deps: CommandRunnerDeps) {
     this.#deps = deps
+    this.#codec = withCompression(defaultCodec, deps.compressor, false)
   }
 
   apply(request: ChangeOf<'apply'>): Made {
     const { namespace, key, command, arguments: given, bytesMax } = request
-    const { meshClock, random, changes, queue } = this.#deps
+    const { compressor, meshClock, random, changes, queue } = this.#deps
     const found = changes.valueAt(request)
     // Clients compare times, and know only whole milliseconds.
     const wallOf = (ms: number): number => Math.round(meshClock.wallOf(ms))
     const live = found && this.#liveValues.take(found)
-    const held = found && { bytes: found.bytes, expiresAt: wallOf(freshUntil(found)), live }
+    const held = found && { bytes: found.bytes, codec: this.#codec, expiresAt: wallOf(freshUntil(found)), live }
     const terms = { now: wallOf(meshClock.now()), bytesMax, random }
     const { reply, refusal, change, live: after, workedBytes } = run(command, given, held, terms)
     queue.worked(workedBytes)
@@ -44,10 +49,11 @@ export class CommandRunner {
       return { reply: replyFor('deleted', tombstone.stamp), record: tombstone }
     }
     const expiry = this.#expiryAfter(request, change, found)
-    const excess = changes.excess(namespace, key, change.bytes, expiry)
+    const bytes = request.compress ? compressed(compressor, change.bytes) : change.bytes
+    const excess = changes.excess(namespace, key, bytes, expiry)
     if (excess !== undefined) return only(excess)
-    const record = changes.put(request, 'value', change.bytes, expiry)
-    this.#liveValues.keep(request, record.stamp, after, change.bytes)
+    const record = changes.put(request, 'value', bytes, expiry)
+    this.#liveValues.keep(request, record.stamp, after, bytes)
     return { reply: replyFor('written', record.stamp), record }
   }
 

@@ -17,9 +17,15 @@ import { applyOf, lostReply, refusedCommand } from './requests.ts'
 import { transact } from './transaction.ts'
 
 export function structures(modules: Modules): Feature {
-  const { clock, meshClock, random, timeoutMs, primary, writeClient } = modules
+  const { clock, compressor, meshClock, random, timeoutMs, primary, writeClient } = modules
   const queue = new CommandQueue(modules)
-  const runner = new CommandRunner({ meshClock, random: random.fork('commands'), changes: primary.changes, queue })
+  const runner = new CommandRunner({
+    compressor,
+    meshClock,
+    random: random.fork('commands'),
+    changes: primary.changes,
+    queue
+  })
   const caller = { clock, random: random.fork('transactions') }
   const apply: FeatureCalls['apply'] = async (definition, key, command, args) => {
     const request = applyOf(definition, key, command, args)

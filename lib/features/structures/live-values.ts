@@ -5,6 +5,7 @@
 
 import { LRUCache } from 'lru-cache'
 import { recordName } from '../../base/bytes.ts'
+import { uncompressedLength } from '../../base/codec/compression.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import { countOfParts, kindOf } from './parts.ts'
 import type { LiveValue } from './run.ts'
@@ -28,8 +29,8 @@ export class LiveValues {
   /** A string or a number is decoded faster than it is found here. */
   keep({ namespace, key }: RecordKey, stamp: number, live: LiveValue | undefined, bytes: Uint8Array): void {
     if (live === undefined || kindOf(live.value) === 'string') return
-    const size =
-      BYTES_PER.value + BYTES_PER.part * countOfParts(live.value) + BYTES_PER.byte * (key.length + bytes.length)
+    const encodedBytes = key.length + uncompressedLength(bytes)
+    const size = BYTES_PER.value + BYTES_PER.part * countOfParts(live.value) + BYTES_PER.byte * encodedBytes
     this.#values.set(recordName(namespace, key), { live, stamp }, { size })
   }
 }

@@ -14,6 +14,8 @@ import { VALUE_TOO_LARGE } from './outcome.ts'
 /** A message carries no more, and names the length of each argument. */
 const ARGUMENTS_BYTES_MAX = 15 * 1024 ** 2
 const ARGUMENT_OVERHEAD_BYTES = 16
+/** Only their values are compressed. The others change a small part, and would compress all of the value each time. */
+const REPLACES_VALUE: ReadonlySet<CommandName> = new Set(['SET', 'SETNX', 'SETEX', 'PSETEX', 'GETSET'] as const)
 
 /** The request for a command. Its arguments are bytes, as a client of our Redis server sends them. */
 export function applyOf(
@@ -31,7 +33,7 @@ export function applyOf(
       "Write cache.apply(key, 'INCR')."
     )
   const trait = traitOf(command)
-  const suitsCache = trait === 'readsTime' || (trait === 'readsType' && definition.codec === defaultCodec)
+  const suitsCache = trait === 'readsTime' || (trait === 'readsType' && definition.serializer === defaultCodec)
   if (!suitsCache) checkTakesCommands(definition)
   const bytes = given.map(each => bytesOfArgument(each, definition))
   const total = bytes.reduce((sum, each) => sum + each.length + ARGUMENT_OVERHEAD_BYTES, 0)
@@ -48,14 +50,15 @@ export function applyOf(
     command,
     arguments: bytes,
     bytesMax: valueBytesMax,
+    compress: definition.compress && REPLACES_VALUE.has(command),
     ttlMs: ttlMsOf(definition, undefined),
     keep: keepTermsOf(definition, NO_TAGS),
     ...backupTermsOf(definition, 'cache', undefined)
   }
 }
 
-export function checkTakesCommands({ name, codec, writer, tagsOf }: CacheDefinition): void {
-  if (codec === defaultCodec && writer === undefined && tagsOf === undefined) return
+export function checkTakesCommands({ name, serializer, writer, tagsOf }: CacheDefinition): void {
+  if (serializer === defaultCodec && writer === undefined && tagsOf === undefined) return
   const option = writer !== undefined ? 'writer' : tagsOf !== undefined ? 'tags' : 'codec'
   throw new MeshError(
     'ERR_MESH_OPTION',

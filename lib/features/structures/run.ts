@@ -5,10 +5,12 @@
  *
  * So a small change of a large hash neither decodes nor encodes all of it.
  */
+
 import { NO_BYTES } from '../../base/bytes.ts'
+import { uncompressedLength } from '../../base/codec/compression.ts'
 import type { Edit } from '../../base/codec/edits.ts'
 import { grownBy, memoryOf, withHeadroom } from '../../base/codec/growing-value.ts'
-import { beginEdits, defaultCodec, encodeEdited, encodeEdits } from '../../base/codec/values.ts'
+import { beginEdits, defaultCodec, encodeEdited, encodeEdits, type ValueCodec } from '../../base/codec/values.ts'
 import { isMeshError } from '../../base/errors.ts'
 import { outcomeOf } from './commands.ts'
 import {
@@ -35,6 +37,8 @@ export interface LiveValue {
 /** The value before a command. */
 interface HeldBytes {
   readonly bytes: Uint8Array
+  /** Decodes the bytes, which may be compressed. */
+  readonly codec: Pick<ValueCodec, 'decode'>
   readonly expiresAt: number
   /** The value as the last command has left it. */
   readonly live?: LiveValue | undefined
@@ -70,18 +74,20 @@ const REFUSAL_LENGTH_MAX = 256
 class Before implements Held {
   readonly expiresAt: number
   readonly #bytes: Uint8Array
+  readonly #codec: HeldBytes['codec']
   live: LiveValue | undefined
   decodedBytes = 0
 
-  constructor({ bytes, expiresAt, live }: HeldBytes) {
+  constructor({ bytes, codec, expiresAt, live }: HeldBytes) {
     this.expiresAt = expiresAt
     this.#bytes = bytes
+    this.#codec = codec
     this.live = live
   }
 
   get value(): unknown {
-    if (this.live === undefined) this.decodedBytes = this.#bytes.length
-    this.live ??= { value: defaultCodec.decode(this.#bytes) }
+    if (this.live === undefined) this.decodedBytes = uncompressedLength(this.#bytes)
+    this.live ??= { value: this.#codec.decode(this.#bytes) }
     return this.live.value
   }
 }
@@ -94,6 +100,7 @@ export function run(
   terms: Terms
 ): EncodedOutcome {
   const before = held && new Before(held)
+  const heldBytes = held === undefined ? 0 : uncompressedLength(held.bytes)
   let mayBeEdited = false
   try {
     const { reply, change } = outcomeOf(name, given, before, terms)
@@ -103,7 +110,7 @@ export function run(
     const after =
       typeof change === 'object' ? written(change, held, before?.live, terms) : { change, live: before?.live }
     // A member with a higher limit may have written the value. It must still be able to shrink.
-    const bytesMax = Math.max(terms.bytesMax, held?.bytes.length ?? 0)
+    const bytesMax = Math.max(terms.bytesMax, heldBytes)
     if (typeof after.change === 'object' && after.change.bytes.length > bytesMax) throw new Refusal(VALUE_TOO_LARGE)
     const workedBytes = (before?.decodedBytes ?? 0) + bytes.length + newBytesIn(after.change, held)
     return { reply: bytes, refusal: '', change: after.change, live: after.live, workedBytes }
@@ -113,7 +120,7 @@ export function run(
     if (!(error instanceof Refusal) && !isOfValue) throw error
     const refusal = error.message.slice(0, REFUSAL_LENGTH_MAX)
     const live = mayBeEdited ? undefined : before?.live
-    return { reply: NO_BYTES, refusal, live, workedBytes: held?.bytes.length ?? 0 }
+    return { reply: NO_BYTES, refusal, live, workedBytes: heldBytes }
   }
 }
 

@@ -16,6 +16,7 @@ function after(line: string, before?: Before) {
   const [name, ...given] = line.split(' ')
   const held = before && {
     bytes: defaultCodec.encode(before.value, { cache: '', key: '' }),
+    codec: defaultCodec,
     expiresAt: before.expiresAt ?? Number.POSITIVE_INFINITY
   }
   const { reply, refusal, change } = run(name as string, given.map(Buffer.from as never), held, TERMS)
@@ -207,7 +208,11 @@ describe('a command', () => {
   })
 
   it('that changes only the lifetime leaves the bytes as they are', () => {
-    const held = { bytes: defaultCodec.encode({ a: new Date(0) }, { cache: '', key: '' }), expiresAt: NOW + 5 }
+    const held = {
+      bytes: defaultCodec.encode({ a: new Date(0) }, { cache: '', key: '' }),
+      codec: defaultCodec,
+      expiresAt: NOW + 5
+    }
     const { change } = run('PERSIST', [], held, TERMS)
     expect(typeof change === 'object' && change.bytes === held.bytes).toBe(true)
   })
@@ -219,7 +224,7 @@ describe('a command', () => {
   })
 
   it('refuses bytes that only the codec of an application can read', () => {
-    const held = { bytes: Uint8Array.of(3, 1), expiresAt: NOW }
+    const held = { bytes: Uint8Array.of(3, 1), codec: defaultCodec, expiresAt: NOW }
     expect(run('INCR', [], held, TERMS).refusal).toMatch(/codec/)
   })
 })

@@ -42,7 +42,7 @@ it('keeps the bytes equal to the value', { tags: ['long'] }, () => {
     const terms = { now: 0, bytesMax: 1e6, random: { integer: () => 0 } }
     const expiresAt = Number.POSITIVE_INFINITY
     const before = bytes && Buffer.from(bytes)
-    const result = run(command, given, bytes && { bytes, expiresAt, live }, terms)
+    const result = run(command, given, bytes && { bytes, codec: defaultCodec, expiresAt, live }, terms)
     expect(bytes && Buffer.from(bytes), 'the old bytes stay as they are').toEqual(before)
     live = result.live
     const { change } = result
@@ -82,7 +82,7 @@ it.each([
   for (const name of COMMAND_NAMES)
     for (const words of [[], ['0'], ['0', '1'], ['a', '1'], ['0', '1', 'WITHSCORES'], ['AFTER', 'b', 'a']]) {
       const given = words.map(word => Buffer.from(word))
-      expect(run(name, given, { bytes, expiresAt: 1 }, terms).refusal).toMatch(/^$|^[A-Z]+ /)
+      expect(run(name, given, { bytes, codec: defaultCodec, expiresAt: 1 }, terms).refusal).toMatch(/^$|^[A-Z]+ /)
     }
 })
 

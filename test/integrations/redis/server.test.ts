@@ -408,3 +408,18 @@ describe('the server', () => {
     expect(await redis.get('late')).toBeNull()
   })
 })
+
+it('a client does not notice that its values are compressed', async () => {
+  const own = await opened({ path: join(folder, 'pages.sock'), name: 'pages', compress: true })
+  const client = new Redis(own.address)
+  onTestFinished(() => client.disconnect())
+  const page = 'page'.repeat(25_000)
+  await client.set('a', page)
+  await client.setex('b', 60, page)
+  await client.set('c', page, 'PX', 60_000, 'NX')
+  expect(mesh.cache('pages').stats().bytes).toBeLessThan(page.length / 10)
+  expect(await client.mget('a', 'b', 'c')).toEqual([page, page, page])
+  expect([await client.strlen('a'), await client.getrange('a', 1, 4)]).toEqual([page.length, 'agep'])
+  expect(await client.append('b', '!')).toBe(page.length + 1)
+  expect(await client.get('b')).toBe(`${page}!`)
+})

@@ -8,8 +8,10 @@
 
 import { FrameReader } from '../../../lib/adapters/libp2p/frame-stream.ts'
 import { decodeGreeting, encodeGreeting, type Greeting } from '../../../lib/adapters/libp2p/links.ts'
+import { zlibCompressor } from '../../../lib/adapters/zlib.ts'
 import { ByteReader, ByteWriter, Malformed } from '../../../lib/base/bytes.ts'
 import { inspect } from '../../../lib/base/codec/check-encodable.ts'
+import { uncompressedLength, withCompression } from '../../../lib/base/codec/compression.ts'
 import { decodeFailure, encodeFailure, FAILURE_BYTES_MAX } from '../../../lib/base/codec/errors.ts'
 import { decodeKey, encodeKey } from '../../../lib/base/codec/keys.ts'
 import { customCodec, defaultCodec } from '../../../lib/base/codec/values.ts'
@@ -59,6 +61,8 @@ const RECORDS = 12
 const VIEWS = 80
 /** An empty array has one or two bytes in JSON and MessagePack, and takes a hundred in V8. */
 const NESTED = 128
+/** A compressed byte expands to 1,032 at most, and the value is a copy of those. */
+const DECOMPRESSED = 2 * 1_032
 
 const neverRefuses = (): boolean => false
 const isMalformed = (error: unknown): boolean => error instanceof Malformed
@@ -151,6 +155,20 @@ export const DECODERS: readonly Decoder[] = [
     judge: () => 'accepted'
   },
   {
+    name: 'compressed',
+    share: 2,
+    bytesPerByte: DECOMPRESSED,
+    make: hostileCompressed,
+    read: input => COMPRESSING_CODEC.decode(input, AT),
+    isRefusal: hasCode('ERR_MESH_VALUE'),
+    judge: (outcome, input) => {
+      // Limits rely on this length, without decompressing the value.
+      if (outcome instanceof Uint8Array && outcome.length + 1 !== uncompressedLength(input))
+        throw new Error('the value has another length than its header claims')
+      return 'accepted'
+    }
+  },
+  {
     name: 'key',
     share: 7,
     bytesPerByte: NESTED,
@@ -194,6 +212,14 @@ const JSON_CODEC = customCodec({
   encode: value => Buffer.from(JSON.stringify(value)),
   decode: bytes => JSON.parse(Buffer.from(bytes).toString())
 })
+
+const COMPRESSING_CODEC = withCompression(defaultCodec, zlibCompressor, true)
+
+/** A compressed Buffer. Mutations damage it, or give it a false length. */
+function hostileCompressed(dice: Dice): Uint8Array {
+  const value = Buffer.alloc(2_048 + dice.size(20_000), dice.bytes(1 + dice.size(200)))
+  return maybeMutated(dice, { bytes: COMPRESSING_CODEC.encode(value, AT), spots: [{ at: 1, type: 'u32' }] })
+}
 
 /** No decoder may accept NaN, because every comparison with it is false. */
 function checkNumbers(value: unknown): void {

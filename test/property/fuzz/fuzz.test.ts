@@ -1,7 +1,9 @@
 /** A short `npm run fuzz` with a fixed seed, and planted bugs that the fuzzer must find. */
+
 import { execFileSync } from 'node:child_process'
 import { afterEach, describe, expect, it, vi } from 'vitest'
 import { FrameReader } from '../../../lib/adapters/libp2p/frame-stream.ts'
+import { zlibCompressor } from '../../../lib/adapters/zlib.ts'
 import { ByteReader } from '../../../lib/base/bytes.ts'
 import { Client } from '../../../lib/cluster/rpc/client.ts'
 import { FrameBuilder, readFrame } from '../../../lib/cluster/rpc/frame.ts'
@@ -161,6 +163,15 @@ describe('the fuzzer finds', () => {
     }
     const make = (dice: Dice): Uint8Array => value.make(dice)
     expect(await messageOfFailure({ ...value, make, read, isRefusal }, 40_000)).toBe('planted')
+  })
+
+  it('a decompressor that allocates as much memory as a length claims', { tags: ['long'] }, async () => {
+    const { decompress } = zlibCompressor
+    vi.spyOn(zlibCompressor, 'decompress').mockImplementation((bytes, bytesMax) => {
+      new Uint8Array(bytesMax)
+      return decompress(bytes, bytesMax)
+    })
+    expect(await messageOfFailure(decoderOf('compressed'))).toMatch(/bytes were allocated for/)
   })
 
   it('a value decoder that returns a view of the input', async () => {

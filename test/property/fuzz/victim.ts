@@ -7,6 +7,7 @@
  * All changes go through a few methods, and `watchChanges` counts their calls. Sent frames and timers are counted too.
  */
 
+import { zlibCompressor } from '../../../lib/adapters/zlib.ts'
 import type { MeshStats } from '../../../lib/api/mesh.ts'
 import { meshSettings } from '../../../lib/api/mesh-options.ts'
 import { ByteReader } from '../../../lib/base/bytes.ts'
@@ -100,6 +101,7 @@ export class Victim {
           }
         },
         detach: work => work(),
+        compressor: zlibCompressor,
         secretsFor: async () => [],
         log: { debug() {}, info() {}, warn() {}, error: details => this.#failedInside(details) },
         tableOf: smallTable

@@ -230,6 +230,7 @@ describe('cacheDefinition', () => {
     [{ ttl: 1, backupAcks: 'most' }, "got 'most' (string)"],
     [{ ttl: 1, merge: 'first' }, "to be 'latest' or a function of two entries without async, got 'first'"],
     [{ ttl: 1, merge: async () => 1 }, 'without async, got a function'],
+    [{ ttl: 1, compress: 'gzip' }, 'Expected compress'],
     [{ ttl: 1, maxValueBytes: 0 }, 'Expected maxValueBytes'],
     [{ ttl: 1, maxValueBytes: '15mb' }, 'at most 14680064 bytes'],
     [{ ttl: 1, codec: { encode: () => new Uint8Array() } }, 'an object with encode and decode'],

@@ -1,5 +1,6 @@
 import { expect, it } from 'vitest'
 import { turn } from '../../../lib/adapters/node-runtime.ts'
+import { zlibCompressor } from '../../../lib/adapters/zlib.ts'
 import { noTracing } from '../../../lib/base/ports/tracing.ts'
 import type { Request } from '../../../lib/cluster/rpc/messages.ts'
 import type { LocalMember } from '../../../lib/member/local-member.ts'
@@ -28,7 +29,11 @@ const REQUESTS = {
 } satisfies Record<Request['type'], true>
 
 it('a member answers every type of request', () => {
-  const cluster = new Cluster(1, { seed: 1 }, { drain: turn, detach: run => run(), tracing: noTracing })
+  const cluster = new Cluster(
+    1,
+    { seed: 1 },
+    { drain: turn, detach: run => run(), compressor: zlibCompressor, tracing: noTracing }
+  )
   const { server } = (cluster.meshes[0] as LocalMember).modules
   expect(Object.keys(REQUESTS).filter(type => !server.handles(type))).toEqual([])
 })

@@ -12,37 +12,49 @@ import { plant } from '../../../support/plant.ts'
 const CALLERS = 40
 const PAGE = Buffer.alloc(100_000, 'page')
 
-it.each([0, 1])('gives a large value to the many callers of member %i over several turns', async index => {
-  let [workedMs, inTurn, mostInTurn] = [0, 0, 0]
-  // Work takes no time in the simulator. Here each copy takes 100 ms.
-  const { clockOf } = World.prototype
-  plant(World.prototype, 'clockOf', function (this: World, process: Process) {
-    const clock = clockOf.call(this, process)
-    const defer = (fn: () => void) =>
-      clock.defer(() => {
-        inTurn = 0
-        fn()
-      })
-    return { ...clock, defer, monotonic: () => clock.monotonic() + workedMs }
-  })
-  const decode = (bytes: Uint8Array) => {
-    workedMs += 100
-    mostInTurn = Math.max(mostInTurn, ++inTurn)
-    return Buffer.from(bytes)
+it.each([
+  [0, false],
+  [1, false],
+  [0, true]
+])(
+  'gives a large value to the many callers of member %i over several turns (compress: %s)',
+  async (index, compress) => {
+    let [workedMs, inTurn, mostInTurn] = [0, 0, 0]
+    // Work takes no time in the simulator. Here each copy takes 100 ms.
+    const { clockOf } = World.prototype
+    plant(World.prototype, 'clockOf', function (this: World, process: Process) {
+      const clock = clockOf.call(this, process)
+      const defer = (fn: () => void) =>
+        clock.defer(() => {
+          inTurn = 0
+          fn()
+        })
+      return { ...clock, defer, monotonic: () => clock.monotonic() + workedMs }
+    })
+    const decode = (bytes: Uint8Array) => {
+      workedMs += 100
+      mostInTurn = Math.max(mostInTurn, ++inTurn)
+      return Buffer.from(bytes)
+    }
+    const options = {
+      ttl: '1h',
+      compress,
+      codec: { encode: (page: Buffer) => page, decode },
+      load: async () => PAGE
+    } as const
+    const t = cluster(2, { seed: 1, start: mesh => mesh.cache('pages', options) })
+    await t.run('5s')
+    const cache = t.meshes[index]?.cache<Buffer>('pages')
+    const expectPieces = async () => {
+      const pages = await t.until(Promise.all(Array.from({ length: CALLERS }, () => cache?.get('home'))))
+      expect(pages.every(page => page?.equals(PAGE))).toBe(true)
+      expect(mostInTurn).toBeLessThan(CALLERS / 4)
+    }
+    await expectPieces()
+    // The value is stored now. Its primary decodes within the call.
+    if (cache?.peek('home') === undefined) await expectPieces()
   }
-  const options = { ttl: '1h', codec: { encode: (page: Buffer) => page, decode }, load: async () => PAGE } as const
-  const t = cluster(2, { seed: 1, start: mesh => mesh.cache('pages', options) })
-  await t.run('5s')
-  const cache = t.meshes[index]?.cache<Buffer>('pages')
-  const expectPieces = async () => {
-    const pages = await t.until(Promise.all(Array.from({ length: CALLERS }, () => cache?.get('home'))))
-    expect(pages.every(page => page?.equals(PAGE))).toBe(true)
-    expect(mostInTurn).toBeLessThan(CALLERS / 4)
-  }
-  await expectPieces()
-  // The value is stored now. Its primary decodes within the call.
-  if (cache?.peek('home') === undefined) await expectPieces()
-})
+)
 
 it('keeps up with callers that need 100 ms in each turn', async () => {
   let workedMs = 0

@@ -125,7 +125,18 @@ describe('a write of another member', () => {
     const terms = { ttlMs: 1, keep: undefined, backups: 0, backupAcks: 0, bytesMax: 1 }
     const changes = Array.from({ length: 5 }, (_, i): SignedChange => {
       const { id } = add(i + 1)
-      return { id, change: { type: 'apply', namespace: 'n', key: 'sk', command: 'GETSET', arguments: [], ...terms } }
+      return {
+        id,
+        change: {
+          type: 'apply',
+          namespace: 'n',
+          key: 'sk',
+          command: 'GETSET',
+          arguments: [],
+          compress: false,
+          ...terms
+        }
+      }
     })
     const replies = server.ask({ type: 'change', changes })
     expect(replies.map(reply => reply.type === 'changed' && [reply.replies.length, reply.last])).toEqual([
