@@ -1,6 +1,6 @@
 /** In a full member, the caches share the memory by the load time that it saves, and the metrics show what that gains. */
 import { expect, it } from 'vitest'
-import type { Cache, CacheOptions, Mesh } from '../../../lib/index.ts'
+import type { Cache, Mesh } from '../../../lib/index.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { formed, mesh, times, weighing } from '../../support/scenario.ts'
 
@@ -13,7 +13,7 @@ async function withLoaders(
   size: number,
   loadMs: Readonly<Record<string, number>>,
   memberOptions: Parameters<typeof formed>[1]['options'] = { memory: MEMORY },
-  cacheOptions: Pick<CacheOptions, 'ttl' | 'backups'> = {}
+  cacheOptions: { ttl?: '1m' } = {}
 ): Promise<Cluster> {
   const start = (member: Mesh): void => {
     member.cache('sessions', { ttl: '1d' })
@@ -25,12 +25,12 @@ async function withLoaders(
 }
 
 /** Reads the keys `from` to `from + count` of each cache, ten at a time. */
-async function read(t: Cluster, caches: readonly Cache[], count: number, from = 0): Promise<void> {
+async function read(t: Cluster, caches: readonly Cache<unknown>[], count: number, from = 0): Promise<void> {
   for (let first = from; first < from + count; first += 10)
     await t.until(Promise.all(caches.map(cache => cache.getMany(times(10, i => `key-${first + i}`)))))
 }
 
-function loadsOf(cache: Cache): number {
+function loadsOf(cache: Cache<unknown>): number {
   return cache.stats().reads.load
 }
 
@@ -92,7 +92,10 @@ it('counts the time of reloads, also when the caller has brought the loader to a
 
 it.each([
   ['would have expired', (t: Cluster) => t.run('2m')],
-  ['were deleted meanwhile', (t: Cluster, pages: Cache) => t.until(pages.deleteMany(times(30, i => `key-${i}`)))]
+  [
+    'were deleted meanwhile',
+    (t: Cluster, pages: Cache<unknown>) => t.until(pages.deleteMany(times(30, i => `key-${i}`)))
+  ]
 ])('counts no reloads for evicted values that %s', async (_, meanwhile) => {
   const t = await withLoaders(1, { pages: 5 }, { memory: MEMORY }, { ttl: '1m' })
   const pages = mesh(t, 0).cache('pages')
