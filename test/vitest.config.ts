@@ -14,7 +14,7 @@ const ALONE = [
   'test/e2e/**/*.test.ts',
   'test/unit/adapters/{data-thread,timers}.test.ts',
   'test/integrations/cli/join.test.ts',
-  'test/bench/app.test.ts',
+  'test/bench/{app,replay}.test.ts',
   // The async context of its queries cannot be ended (`async-context.ts`).
   'test/integrations/drizzle.test.ts',
   'test/property/{codec-values-without-native,piece-queue}.test.ts',

@@ -9,9 +9,13 @@ type Options = Readonly<Record<string, { type: 'string'; default?: string } | { 
 type ValueOf<O> = O extends { type: 'boolean' } ? boolean : O extends { default: string } ? string : string | undefined
 
 /** The options of a command. An unknown option prints the usage and exits with status 2. */
-export function commandLine<const O extends Options>(options: O, usage: string): { [K in keyof O]: ValueOf<O[K]> } {
+export function commandLine<const O extends Options>(
+  options: O,
+  usage: string,
+  args = process.argv.slice(2)
+): { [K in keyof O]: ValueOf<O[K]> } {
   try {
-    return parseArgs({ options }).values as never
+    return parseArgs({ options, args }).values as never
   } catch (error) {
     return refuse(`${(error as Error).message}\n${usage}`)
   }
