@@ -2,7 +2,7 @@
  * `npm run bench -- replay FILE` replays a trace of reads through a mesh and through Redis, with the same memory. It prints
  * the share of reads that call the database, and the time that these calls take together.
  *
- *     npm run bench -- replay shop.csv.gz              the first 200,000 reads, about three minutes
+ *     npm run bench -- replay shop.csv.gz              the first 200,000 reads, about five minutes
  *     npm run bench -- replay shop.csv --memory 64mb --members 8 --only cachemesh
  *
  * `replay/trace.ts` describes the file, and `replay/options.ts` all options.
