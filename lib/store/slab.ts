@@ -7,7 +7,11 @@
  * A segment is filled from front to back. Cells are not rounded up to size classes. So a change from small values to
  * large ones leaves no memory unusable.
  *
- * Dead cells stay until compaction. It begins when more than `WASTE_SHARE_MAX` of the sealed segments is dead:
+ * A new cell takes the place of a dead one of the same length, if the slab knows one. So overwrites with values of
+ * varying length mostly fill each other's holes, and need neither copies nor new segments.
+ *
+ * The other dead cells stay until compaction. It begins when more than `WASTE_SHARE_MAX` of the sealed segments is
+ * dead:
  *
  * 1. The slab chooses the segment with the largest share of dead cells.
  * 2. It scans this segment and copies the live cells to the segment for survivors.
@@ -15,6 +19,8 @@
  *
  * Survivors have a segment of their own, because old cells tend to live on. Mixed with new cells, they would be copied
  * again and again. Each call of `compact` scans a bounded stretch, so a put never waits for a whole segment.
+ *
+ * Only `add` and `compact` overwrite the bytes of a dead cell. So a view of a cell outlasts its `remove` until then.
  *
  * Not promised: an exact amount of memory. The slab holds at most 1.12 times the live cells plus four segments. After
  * many removals it needs some puts and ticks to get there. Its limit is 16 GB, because the position of a cell has 32
@@ -33,6 +39,8 @@ const WASTE_SHARE_MAX = 0.1
 /** Compaction scans this many words for each word written. It keeps up if this is above `1 / WASTE_SHARE_MAX`. */
 const SCANNED_PER_WRITTEN = 12
 const SCANNED_MIN = 64
+/** The slab remembers so many dead cells of each length. */
+const HOLES_MAX = 128
 
 /** The index that no segment has. */
 const NONE = -1
@@ -46,6 +54,8 @@ interface Segment {
   /** Words written, live and dead. */
   usedWords: number
   liveWords: number
+  /** Indexes and segments are used again. This number is new each time. */
+  generation: number
 }
 
 /** The slab asks the directory for the length of a cell, and reports each cell that has moved. */
@@ -58,6 +68,9 @@ export class Slab {
   readonly #directory: CellDirectory
   readonly #segments: (Segment | undefined)[] = []
   readonly #freeIndexes: number[] = []
+  /** Dead cells by their length: pairs of a position and the generation of its segment, which may be gone by now. */
+  readonly #holes = new Map<number, number[]>()
+  #lastGeneration = 0
   #spare: Segment | undefined
   /** Two segments are open: one for new cells, one for the survivors of compaction. All others are sealed. */
   #newest = NONE
@@ -66,7 +79,6 @@ export class Slab {
   #victim = NONE
   #cursor = 0
   #heldWords = 0
-  #liveWords = 0
   #sealedWords = 0
   #sealedLiveWords = 0
 
@@ -86,6 +98,8 @@ export class Slab {
 
   /** Returns the position of a new cell. `words` counts the first word too. */
   add(id: number, words: number): number {
+    const hole = this.#takeHole(words)
+    if (hole !== undefined) return this.#fill(hole, id, words)
     if (!this.#fits(this.#newest, words)) this.#newest = this.#sealAndOpen(this.#newest, words)
     return this.#write(this.#newest, id, words)
   }
@@ -95,7 +109,7 @@ export class Slab {
     const segment = this.#segment(index)
     segment.words[cell & OFFSET_MASK] = -words
     segment.liveWords -= words
-    this.#liveWords -= words
+    if (index !== this.#victim) this.#noteHole(cell, words, segment)
     if (!this.#isSealed(index)) return
     this.#sealedLiveWords -= words
     if (segment.liveWords === 0) this.#release(index)
@@ -129,6 +143,33 @@ export class Slab {
       if (this.#victim === NONE && !this.#chooseVictim()) return
       toScan -= this.#scanCell()
     }
+  }
+
+  #noteHole(cell: number, words: number, { generation }: Segment): void {
+    const holes = this.#holes.get(words)
+    if (holes === undefined) this.#holes.set(words, [cell, generation])
+    else if (holes.length < 2 * HOLES_MAX) holes.push(cell, generation)
+  }
+
+  /** The victim has no usable holes, because the scan would miss a cell behind its cursor. */
+  #takeHole(words: number): number | undefined {
+    const holes = this.#holes.get(words)
+    while (holes !== undefined && holes.length > 0) {
+      const generation = holes.pop() as number
+      const cell = holes.pop() as number
+      const index = cell >>> OFFSET_BITS
+      if (index !== this.#victim && this.#segments[index]?.generation === generation) return cell
+    }
+    return undefined
+  }
+
+  #fill(hole: number, id: number, words: number): number {
+    const index = hole >>> OFFSET_BITS
+    const segment = this.#segment(index)
+    segment.words[hole & OFFSET_MASK] = id
+    segment.liveWords += words
+    if (this.#isSealed(index)) this.#sealedLiveWords += words
+    return hole
   }
 
   /** Scans the next cell of the victim, copies it if it is live, and returns its length. */
@@ -171,7 +212,6 @@ export class Slab {
     segment.words[offset] = id
     segment.usedWords += words
     segment.liveWords += words
-    this.#liveWords += words
     return (index << OFFSET_BITS) | offset
   }
 
@@ -202,6 +242,7 @@ export class Slab {
     const index = this.#freeIndexes.pop() ?? this.#segments.length
     assert(index < SEGMENTS_MAX, 'the slab is asked before it is full')
     this.#segments[index] = segment
+    segment.generation = ++this.#lastGeneration
     this.#heldWords += segment.words.length
     return index
   }
@@ -236,7 +277,8 @@ function newSegment(words: number): Segment {
     bytes: new Uint8Array(memory),
     buffer: Buffer.from(memory),
     usedWords: 0,
-    liveWords: 0
+    liveWords: 0,
+    generation: 0
   }
 }
 

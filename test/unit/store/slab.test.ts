@@ -96,6 +96,45 @@ describe('a slab', () => {
     expectIntact()
   })
 
+  it('fills the holes of overwrites whose length varies, and so copies few cells', () => {
+    const random = seededRandom('overwrites')
+    const [keys, overwrites] = [5_000, 20_000]
+    for (let id = 1; id <= keys; id++) add(id, 100 + random.integer(40))
+    for (let done = 0; done < overwrites; done++) {
+      const [id, words] = [1 + random.integer(keys), 100 + random.integer(40)]
+      remove(id)
+      add(id, words)
+      slab.compact(words)
+    }
+    expectIntact()
+    expect(copiedCells).toBeLessThan(overwrites / 2)
+  })
+
+  it('leaves the bytes of a removed cell alone until the next add', () => {
+    add(7, 30)
+    const view = slab.viewOf((cells.get(7) as { cell: number }).cell, 29 * 4)
+    const before = view.slice()
+    remove(7)
+    expect(view).toEqual(before)
+    add(8, 30)
+    expect(view).not.toEqual(before)
+  })
+
+  it('fills no hole of a segment that is being compacted, or whose index is in use again', () => {
+    const random = seededRandom('holes')
+    let next = 1
+    for (let turn = 0; turn < 30; turn++) {
+      for (let i = 0; i < 300; i++) {
+        add(next++, 200 + random.integer(8))
+        slab.compact(10)
+      }
+      for (const id of [...cells.keys()]) if (random.integer(3) > 0) remove(id)
+      slab.compact(100)
+    }
+    compact()
+    expectIntact()
+  })
+
   it('compacts as fast as puts need it, with a little work for each', { tags: ['long'] }, () => {
     const random = seededRandom('slab')
     for (let id = 1; id <= 50_000; id++) add(id, 30)
