@@ -200,9 +200,10 @@ class Client {
   }
 }
 
+/** All products get the same padding, so their lengths still vary. Product 0 is the shortest one. */
 function paddedProduct(i: number, bytes: number): object {
   const value = product(i, i)
-  const missingBytes = Math.max(0, bytes - JSON.stringify(value).length)
+  const missingBytes = Math.max(0, bytes - JSON.stringify(product(0, 0)).length)
   return parsed({ ...value, description: value.description + 'x'.repeat(missingBytes) })
 }
 

@@ -4,11 +4,12 @@
  */
 import { once } from 'node:events'
 import { connect, type Socket } from 'node:net'
+import { varyingTexts } from './workload.ts'
 
 const CLIENTS = 50
 const KEYS = 50_000
 const FIELDS = 1_000
-const VALUE = 'x'.repeat(100)
+const nextValue = varyingTexts(100)
 
 interface Work {
   readonly words: () => readonly string[]
@@ -20,7 +21,7 @@ const anyOf = (name: string, count: number): string => `${name}:${Math.floor(Mat
 
 const WORK = {
   GET: { words: () => ['GET', anyOf('key', KEYS)], lines: 2 },
-  SET: { words: () => ['SET', anyOf('key', KEYS), VALUE], lines: 1 },
+  SET: { words: () => ['SET', anyOf('key', KEYS), nextValue()], lines: 1 },
   'INCR of one key': { words: () => ['INCR', 'counter'], lines: 1 },
   'HSET in a hash of 1,000 fields': {
     words: () => ['HSET', 'hash', anyOf('field', FIELDS), '20 bytes of a value.'],
@@ -31,7 +32,7 @@ const WORK = {
 export const REDIS_WORK = Object.keys(WORK) as (keyof typeof WORK)[]
 
 const forKeys = (name: string, lines: (key: string) => string[][]): string[][] => namesOf(name, 100).flatMap(lines)
-const SETS = forKeys('key', key => [['SET', key, VALUE]])
+const SETS = forKeys('key', key => [['SET', key, nextValue()]])
 
 /** Each reply has one line. `EXEC` repeats those of its commands. */
 export const PIPELINES: Readonly<Record<string, readonly (readonly string[])[]>> = {
@@ -42,7 +43,7 @@ export const PIPELINES: Readonly<Record<string, readonly (readonly string[])[]>>
     ['EXPIRE', key, '60']
   ]),
   'ten HSET in each of ten hashes': namesOf('hash', 10).flatMap(key =>
-    namesOf('field', 10).map(field => ['HSET', key, field, VALUE])
+    namesOf('field', 10).map(field => ['HSET', key, field, nextValue()])
   )
 }
 
@@ -62,11 +63,11 @@ export class RedisLoad {
     await exchange(
       first,
       namesOf('key', KEYS)
-        .map(key => requestOf(['SET', key, VALUE]))
+        .map(key => requestOf(['SET', key, nextValue()]))
         .join(''),
       KEYS
     )
-    const fields = namesOf('field', FIELDS).flatMap(field => [field, VALUE])
+    const fields = namesOf('field', FIELDS).flatMap(field => [field, nextValue()])
     await exchange(first, requestOf(['HSET', 'hash', ...fields]), 1)
     return load
   }

@@ -1,5 +1,6 @@
 /** A member of one region, for `regions.ts`. It writes, and notes when it hears of changes in the other region. */
 import { createMesh, seeds } from 'cachemesh'
+import { varyingTexts } from './workload.ts'
 
 export interface RegionPlan {
   readonly secret: string
@@ -39,13 +40,13 @@ const rows = mesh.cache<string>('rows', { ttl: '1h' })
 rows.on('invalidate', event => {
   if ('key' in event) heard.push([event.key, now()])
 })
-const value = 'x'.repeat(1_000)
+const nextValue = varyingTexts(1_000)
 
 async function write(keys: readonly string[], everyMs: number): Promise<Moment[]> {
   const written: Moment[] = []
   for (const key of keys) {
     const atMs = now()
-    await rows.set(key, value)
+    await rows.set(key, nextValue())
     written.push([key, atMs])
     await new Promise(resolve => setTimeout(resolve, everyMs))
   }
@@ -54,7 +55,7 @@ async function write(keys: readonly string[], everyMs: number): Promise<Moment[]
 
 async function writeMany(calls: number): Promise<void> {
   for (let call = 0; call < calls; call += AT_ONCE) {
-    await Promise.all(Array.from({ length: AT_ONCE }, (_, i) => rows.set(`h${(call + i) % KEYS}`, value)))
+    await Promise.all(Array.from({ length: AT_ONCE }, (_, i) => rows.set(`h${(call + i) % KEYS}`, nextValue())))
     await new Promise(resolve => setTimeout(resolve, PAUSE_MS))
   }
 }

@@ -41,6 +41,13 @@ export function product(id: number, version: number) {
   }
 }
 
+/** Texts whose lengths vary by up to a fifth around `meanLength`. Each call returns the next one. */
+export function varyingTexts(meanLength: number): () => string {
+  const texts = Array.from({ length: 17 }, (_, n) => 'x'.repeat(Math.round(meanLength * (0.8 + n / 40))))
+  let calls = 0
+  return () => texts[calls++ % texts.length] as string
+}
+
 /** The value as a database driver would return it: parsed, so that it shares no strings with other values. */
 export function parsed<V>(value: V): V {
   return JSON.parse(JSON.stringify(value))
