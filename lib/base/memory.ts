@@ -38,6 +38,14 @@ export function allocateBytes(length: number): Uint8Array {
   return asBlock(new Uint8Array(Buffer.allocUnsafeSlow(length).buffer))
 }
 
+/** A copy with memory of its own. It is a block if it is large. */
+export function copyOf(bytes: Uint8Array): Uint8Array {
+  if (!isLarge(bytes)) return new Uint8Array(bytes)
+  const copy = allocateBytes(bytes.length)
+  copy.set(bytes)
+  return copy
+}
+
 /** These bytes are worth their own `retain` and `release`. */
 export function isLarge(bytes: Uint8Array): boolean {
   return bytes.length > SMALL_BYTES_MAX

@@ -16,7 +16,7 @@
 
 import { NO_BYTES } from '../base/bytes.ts'
 import { memoryOf } from '../base/codec/growing-value.ts'
-import { allocateBytes, release, retain } from '../base/memory.ts'
+import { copyOf, release, retain } from '../base/memory.ts'
 import { isKeyAt, isWideKey, KeyIndex, readKey, writeKey } from './key-index.ts'
 import { type Lifetime, lifetimeBytes, splitLifetime, supersedesUntilIn, tagsIn, writeLifetime } from './lifetime.ts'
 import { type Copy, IN_PLACE, keyBytes, recordCost, SLAB_VALUE_BYTES_MAX, type StoredRecord } from './record.ts'
@@ -59,7 +59,7 @@ const FLAGS_OF_RECORD =
   FLAG.forRegions
 const POOL_WORDS = 4 * 1024
 const POOLED_WORDS_MAX = POOL_WORDS / 8
-/** If more large values are removed at once, the collector frees the rest. That keeps the turn short. */
+/** If more large values and segments are dropped at once, the collector frees the rest. That keeps the turn short. */
 const DROPPED_MAX = 64
 
 export class Records implements CellDirectory {
@@ -67,8 +67,8 @@ export class Records implements CellDirectory {
   readonly #slab = new Slab(this)
   readonly #index = new KeyIndex(this.rows)
   readonly #largeValues = new Map<number, Uint8Array>()
-  /** A value that was read in place must outlast its record as long as a cell does. So only `compact` releases these. */
-  readonly #droppedValues: Uint8Array[] = []
+  /** Large values and empty segments. A value that was read in place outlasts its record, so only `compact` releases these. */
+  readonly #droppedBlocks: Uint8Array[] = []
   #largeBytes = 0
   #poolWords = new Int32Array(0)
   #poolUsed = POOL_WORDS
@@ -234,12 +234,16 @@ export class Records implements CellDirectory {
     this.rows.set(id, CELL, cell)
   }
 
+  dropBlock(block: Uint8Array): void {
+    if (this.#droppedBlocks.length < DROPPED_MAX) this.#droppedBlocks.push(block)
+  }
+
   get isCompactionDue(): boolean {
     return this.#slab.isCompactionDue
   }
 
   compact(writtenBytes: number): void {
-    while (this.#droppedValues.length > 0) release(this.#droppedValues.pop() as Uint8Array)
+    while (this.#droppedBlocks.length > 0) release(this.#droppedBlocks.pop() as Uint8Array)
     this.#slab.compact(writtenBytes >>> 2)
   }
 
@@ -303,17 +307,14 @@ export class Records implements CellDirectory {
   #dropLargeValue(id: number): void {
     if (!this.rows.hasFlag(id, FLAG.largeValue)) return
     const value = this.#largeValues.get(id) as Uint8Array
-    if (this.#droppedValues.length < DROPPED_MAX) this.#droppedValues.push(value)
+    this.dropBlock(value)
     this.#largeBytes -= value.length
     this.#largeValues.delete(id)
   }
 }
 
 function largeValueOf(bytes: Uint8Array): Uint8Array {
-  if (memoryOf(bytes) !== undefined) return bytes
-  const value = allocateBytes(bytes.length)
-  value.set(bytes)
-  return value
+  return memoryOf(bytes) === undefined ? copyOf(bytes) : bytes
 }
 
 function copyBytes(from: Uint8Array, to: Uint8Array, at: number): void {

@@ -27,6 +27,7 @@
  * bits.
  */
 import { assert } from '../base/assert.ts'
+import { asBlock } from '../base/memory.ts'
 
 const OFFSET_BITS = 18
 const OFFSET_MASK = (1 << OFFSET_BITS) - 1
@@ -62,6 +63,8 @@ interface Segment {
 export interface CellDirectory {
   cellWordsOf(id: number): number
   cellMoved(id: number, cell: number): void
+  /** The slab has no more use for this block (`base/memory.ts`). Views of its cells may still be in use. */
+  dropBlock(block: Uint8Array): void
 }
 
 export class Slab {
@@ -258,6 +261,7 @@ export class Slab {
     segment.usedWords = 0
     if (segment.words.length < SEGMENT_WORDS_MAX || this.#heldWords < 4 * SEGMENT_WORDS_MAX) this.#spare = undefined
     else this.#spare ??= segment
+    if (this.#spare !== segment) this.#directory.dropBlock(segment.bytes)
   }
 
   #isSealed(index: number): boolean {
@@ -274,7 +278,7 @@ function newSegment(words: number): Segment {
   return {
     memory,
     words: new Int32Array(memory),
-    bytes: new Uint8Array(memory),
+    bytes: asBlock(new Uint8Array(memory)),
     buffer: Buffer.from(memory),
     usedWords: 0,
     liveWords: 0,

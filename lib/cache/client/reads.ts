@@ -14,7 +14,7 @@ import { callerBegan, callersEnded, whenAborted } from '../../base/async.ts'
 import type { Key } from '../../base/codec/keys.ts'
 import { freeze, Undecodable } from '../../base/codec/values.ts'
 import { MeshError } from '../../base/errors.ts'
-import { release } from '../../base/memory.ts'
+import { release, retain } from '../../base/memory.ts'
 import { PARTITIONS } from '../../cluster/placement/hash.ts'
 import { Deadlines } from '../../cluster/rpc/deadlines.ts'
 import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
@@ -222,7 +222,11 @@ export class CacheReads {
     const { definition, encodedKey, freshness, needsBytes } = request
     if (freshness === 'warm' || limits.signal?.aborted === true) return this.#reads.read(request, limits)
     const entry = freshness === 'refresh' ? undefined : this.nearEntry(definition, encodedKey, from)
-    if (entry !== undefined) return Promise.resolve(entry)
+    if (entry !== undefined) {
+      // Another read may evict the entry before this caller decodes it.
+      retain(entry.bytes)
+      return Promise.resolve(entry)
+    }
     const keepsCopy = this.asking(definition, [encodedKey], from)
     return this.#reads.read(request, limits, keepsCopy && needsBytes !== false)
   }

@@ -13,6 +13,7 @@ import { uncompressedLength } from '../../base/codec/compression.ts'
 import { decodeRepacked, mayRepack, repack } from '../../base/codec/repack.ts'
 import { NO_TAGS } from '../../base/codec/tags.ts'
 import { freeze } from '../../base/codec/values.ts'
+import { copyOf, release } from '../../base/memory.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
@@ -62,7 +63,7 @@ export interface NearEntry extends FetchedValue, Counted {
   readonly stale: false
   readonly owner: Pick<NearCache, 'decode' | 'evicted'>
   readonly partition: number
-  /** Empty once the value is `repacked`. */
+  /** Empty once the value is `repacked`. Released when the entry goes, so a reader that waits must `retain` them. */
   bytes: Uint8Array
   /** The length of the encoded value before compression. */
   readonly byteLength: number
@@ -168,7 +169,7 @@ export class NearCache {
       if (freeze(value)) this.#share(entry, value)
     } else if (entry.repacked === undefined) {
       entry.repacked = repack(entry.bytes, value) ?? null
-      if (entry.repacked !== null) entry.bytes = NO_BYTES
+      if (entry.repacked !== null) dropBytes(entry)
     }
     return value
   }
@@ -207,7 +208,7 @@ export class NearCache {
       value: undefined,
       repacked: undefined,
       // Copies, because the frame or the store uses this memory again.
-      bytes: new Uint8Array(value.bytes),
+      bytes: copyOf(value.bytes),
       tags: tags.length === 0 ? NO_TAGS : new Uint8Array(tags),
       byteLength: uncompressedLength(value.bytes),
       namespace: this.#definition.namespace,
@@ -224,7 +225,10 @@ export class NearCache {
     }
     const old = this.#entries.get(key)
     this.#entries.set(key, entry)
-    if (old !== undefined) this.#deps.budget.delete(old)
+    if (old !== undefined) {
+      this.#deps.budget.delete(old)
+      release(old.bytes)
+    }
     this.#deps.budget.set(entry, true, { size })
     return entry
   }
@@ -232,6 +236,7 @@ export class NearCache {
   /** The budget has no room for this entry any more. */
   evicted(entry: NearEntry): void {
     this.#entries.delete(entry.key)
+    release(entry.bytes)
   }
 
   #untilMs(expiresAtMs: number): number {
@@ -281,6 +286,11 @@ export class NearCache {
     entry.lease = NO_LEASE
     return true
   }
+}
+
+function dropBytes(entry: NearEntry): void {
+  release(entry.bytes)
+  entry.bytes = NO_BYTES
 }
 
 function bytesOf(key: string, { bytes, tags }: FetchedValue): number {

@@ -290,6 +290,20 @@ describe('`nearMemory`', () => {
     expect(await sourceOf(t, 1, keysOf(t, 0, 15).at(-1) as string)).toBe('near')
   })
 
+  it('keeps the bytes of an evicted copy for a read that has yet to decode them', async () => {
+    const { t, key } = await startMesh({ seed: 9016, options })
+    const cache = products(t, 1)
+    const text = 'x'.repeat(0.1 * MB)
+    const ownKeys = keysOf(t, 1, 12)
+    await t.until(cache.setMany([[key, text], ...ownKeys.map(own => [own, [text]] as const)]))
+    await t.run(10)
+    await hold(t, 1, key)
+    const reading = cache.getEntry(key)
+    for (const own of ownKeys) cache.peek(own)
+    expect(cache.peek(key)).toBeUndefined()
+    expect(await t.until(reading)).toMatchObject({ from: 'near', value: text })
+  })
+
   it('has no room for a value that would push out most others', async () => {
     const { t, key } = await startMesh({ seed: 9011, options })
     await t.until(products(t, 0).set(key, 'x'.repeat(MB / 2)))

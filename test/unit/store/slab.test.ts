@@ -10,16 +10,21 @@ let cells: Map<number, { cell: number; words: number }>
 let slab: Slab
 let copiedCells: number
 let liveBytes: number
+let droppedBytes: number
 
 beforeEach(() => {
   cells = new Map()
   copiedCells = 0
   liveBytes = 0
+  droppedBytes = 0
   slab = new Slab({
     cellWordsOf: id => (cells.get(id) as { words: number }).words,
     cellMoved: (id, cell) => {
       copiedCells++
       ;(cells.get(id) as { cell: number }).cell = cell
+    },
+    dropBlock: block => {
+      droppedBytes += block.length
     }
   })
 })
@@ -76,6 +81,7 @@ describe('a slab', () => {
     for (let id = 1; id <= 100_000; id++) remove(id)
     expect(slab.bytes).toBeLessThanOrEqual(4 * MB)
     expect(copiedCells).toBe(0)
+    expect(droppedBytes).toBeGreaterThan(10 * MB)
   })
 
   it('uses the same memory for large cells after small ones, and the other way round', () => {
