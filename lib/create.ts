@@ -16,6 +16,7 @@ import { detachHere, keepAliveWhile, nodeClock, nodeLog, nodeRandom, safeLog } f
 import { zlibCompressor } from './adapters/zlib.ts'
 import type { Mesh } from './api/mesh.ts'
 import { type MeshOptions, type MeshSettings, meshSettings, optionsInBuild } from './api/mesh-options.ts'
+import { oversizeWarning } from './api/process-size.ts'
 import { awaited, hasCallers } from './base/async.ts'
 import { MeshError } from './base/errors.ts'
 import { prepareFreeing } from './base/memory.ts'
@@ -126,6 +127,8 @@ function settingsOf(given: MeshOptions): MeshSettings {
 }
 
 function begin(settings: MeshSettings): Promise<LocalMember> {
+  const oversize = oversizeWarning(settings, machineFacts().memoryBytes)
+  if (oversize !== undefined) logOf(settings).warn({ code: 'CACHEMESH_MEMORY_LIMIT' }, oversize)
   const entry: RunningMesh = { settings, started: start(settings) }
   registry().set(settings.name, entry)
   const forget = (): boolean => registry().delete(settings.name)

@@ -10,6 +10,7 @@ import { type Bytes, byteCount, type Duration, durationMs } from '../base/units.
 import { asSource } from '../cluster/discovery/sources.ts'
 import { WEIGHT_MAX } from '../cluster/rpc/fields.ts'
 import { type CheckContext, checkOptions, type GivenOptions, type Option } from './option-table.ts'
+import { defaultNearMemoryBytes } from './process-size.ts'
 import { checkText, isName, timerMs, wholeNumber } from './validate.ts'
 
 export interface MeshSettings {
@@ -60,8 +61,6 @@ const ANNOUNCED_MAX = 16
 const MIN_MEMBERS_MAX = 1_024
 const SECRET_BYTES_MIN = 32
 const DEFAULT_MEMORY_BYTES_MAX = 256 * 1024 ** 2
-/** Near copies lie in the V8 heap, which must have room for the application too. */
-const DEFAULT_NEAR_BYTES_MAX = 128 * 1024 ** 2
 /** A smaller number without a unit is meant as megabytes. The member would keep next to nothing, and nobody would notice. */
 const PLAIN_MEMORY_MIN = 10_000
 /** Longer than the detection of a dead member and the drift of clocks take together. */
@@ -128,7 +127,10 @@ export const MESH_OPTIONS = {
     if (checked.secrets?.length === 0 && checked.insecure !== true) checkSeeds(sources)
     return { sources }
   }),
-  /** The most that this member stores, all caches together. Default the smaller of 256 MB and 15 % of the container. */
+  /**
+   * The most that this member stores, all caches together. The process may take twice as much for it. Default the smaller
+   * of 256 MB and 15 % of the container.
+   */
   memory: option(undefined as Bytes | undefined, (given, what, { around }) => ({
     memoryBytes:
       given === undefined
@@ -141,9 +143,7 @@ export const MESH_OPTIONS = {
    */
   nearMemory: option(undefined as Bytes | undefined, (given, what, { checked }) => ({
     nearMemoryBytes:
-      given === undefined
-        ? Math.min(DEFAULT_NEAR_BYTES_MAX, Math.floor((checked.memoryBytes as number) / 3))
-        : memoryBytes(given, what)
+      given === undefined ? defaultNearMemoryBytes(checked.memoryBytes as number) : memoryBytes(given, what)
   })),
   /** The share of keys in proportion to other members. A member of weight 0 has none. Default 1. */
   weight: option(undefined as number | undefined, (given, what, { checked }) => ({
