@@ -22,8 +22,8 @@ const PROCESSES = 2
 /** A phase writes this multiple of `memory`. With one backup, each process stores all of it. */
 const TURNOVER = 1.5
 const PHASE_MS_MAX = 3_600_000
-/** The default of Node 20, which the formula assumes. Node 24 takes more on a large machine, whatever the program. */
-const NODE_FLAGS = ['--max-semi-space-size=16']
+/** The sizing guide adds this for the larger young generation of V8. The warning leaves it out: a small container gets less. */
+const YOUNG_GENERATION_BYTES = Number.parseInt(process.versions.node, 10) >= 24 ? 100 * MB : 0
 
 const PHASES = {
   'small-buffers': { kind: 'buffers', fromBytes: 50, toBytes: 2_000 },
@@ -57,14 +57,12 @@ const names = namesOption('only', given.only, NAMES, USAGE)
 
 const { thread } = given
 const plan: MemberPlan = { memoryBytes, nearMemoryBytes, thread, members: thread ? 2 * PROCESSES : PROCESSES }
-const allowedBytes = processBytes({ ...plan, weight: 1 })
+const allowedBytes = processBytes({ ...plan, weight: 1 }) + YOUNG_GENERATION_BYTES
 const mb = (bytes: number): string => `${Math.round(bytes / MB)} MB`
 const print = (line: string): boolean => process.stdout.write(`${line}\n`)
 
 const processes = new Processes()
-const members = await Promise.all(
-  Array.from({ length: PROCESSES }, () => processes.program('rss-member', plan, NODE_FLAGS))
-)
+const members = await Promise.all(Array.from({ length: PROCESSES }, () => processes.program('rss-member', plan)))
 const beganMs = performance.now()
 
 /** Runs a phase in all processes, and returns the highest RSS so far. */
