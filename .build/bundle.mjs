@@ -1,7 +1,7 @@
 /**
- * Puts libp2p and its dependencies into one file.
+ * Puts libp2p and its dependencies into one file, and the Lua interpreter into another.
  *
- * Their 430 modules would cost 0.6 s of CPU time at each start of a process. One file costs 0.1 s. Applications
+ * The 430 modules of libp2p would cost 0.6 s of CPU time at each start of a process. One file costs 0.1 s. Applications
  * also run exactly the code that was tested: a new version of a dependency reaches them only with a release of
  * cachemesh. The price is that an audit of an application does not see these packages. So `inventory.mjs` lists them.
  *
@@ -11,6 +11,7 @@
 import { rmSync, writeFileSync } from 'node:fs'
 import { dirname, join, sep } from 'node:path'
 import { rolldown } from 'rolldown'
+import { bundleInterpreter } from './interpreter.mjs'
 import { writeInventory } from './inventory.mjs'
 
 const root = join(import.meta.dirname, '..')
@@ -60,15 +61,16 @@ rmSync(`${entry}.map`, { force: true })
 
 // The bundle contains these files now, so nothing loads them any more.
 for (const id of inside) if (dirname(id) === adapter && id !== entry) remove(id)
+const interpreter = await bundleInterpreter()
 // The dashboard contains its chart library (`assets.mjs`).
-writeInventory([...packageFolders(), join(root, 'node_modules', 'uplot')], join(root, 'dist'))
+writeInventory([...packageFolders([...inside, ...interpreter]), join(root, 'node_modules', 'uplot')], join(root, 'dist'))
 
 function remove(id) {
   for (const path of [id, `${id}.map`, id.replace(/\.js$/, '.d.ts')]) rmSync(path, { force: true })
 }
 
-/** The folders of the packages that the bundle contains. */
-function packageFolders() {
-  const matches = inside.map(id => /^(.*node_modules\/(?:@[^/]+\/)?[^/]+)\//.exec(id.replaceAll(sep, '/')))
+/** The folders of the packages that these modules belong to. */
+function packageFolders(ids) {
+  const matches = ids.map(id => /^(.*node_modules\/(?:@[^/]+\/)?[^/]+)\//.exec(id.replaceAll(sep, '/')))
   return [...new Set(matches.flatMap(match => match?.[1] ?? []))]
 }

@@ -16,8 +16,7 @@ export function redis(call: Call): Promise<void> {
     const place = portIn(bind) ?? { path: bind ?? `${mesh.name}.sock` }
     const { address, close } = await serveRedis(mesh, { ...place, password, insecure })
     const options = 'path' in place ? `-s ${address}` : `-h ${place.host} -p ${address.split(':').at(-1)}`
-    const text = `Redis clients reach the cache 'redis' at ${address}. Try: redis-cli ${options} PING
-Locks of common libraries work. Other scripts (EVAL) need the package fengari beside cachemesh: npm install fengari`
+    const text = `Redis clients reach the cache 'redis' at ${address}. Try: redis-cli ${options} PING`
     return { text, close }
   })
 }

@@ -18,7 +18,7 @@ const consumer = new Consumer()
 const require = createRequire(import.meta.url)
 
 /** The package had 11 MB in 1,423 files once. */
-const UNPACKED_BYTES_MAX = 3_200_000
+const UNPACKED_BYTES_MAX = 3_600_000
 const FILES_MAX = 200
 
 /** The entries for these packages import them. */
@@ -61,6 +61,11 @@ describe.each([...NODES, ...[BUN].filter(isThere)])('the installed package, on $
     expect(ran.output.split('\n').filter(line => /warning/i.test(line) && !/ExperimentalWarning/.test(line))).toEqual(
       []
     )
+  })
+
+  it.for(['import', 'require'])('runs Lua with %s, and starts the interpreter at the first script', async how => {
+    const ran = await run(program, ['lua.mjs', how], { cwd: consumer.dir })
+    expect(ran).toEqual({ code: 0, output: `${JSON.stringify({ reply: '+LAMP 0.50', threads: [0, 1] })}\n` })
   })
 })
 
@@ -159,7 +164,7 @@ describe('the package', () => {
     expect(bundled.size).toBeGreaterThan(40)
     const { components } = JSON.parse(read('sbom.cdx.json')) as { components: Component[] }
     const listed = components.map(({ group, name }) => (group === undefined ? name : `${group}/${name}`))
-    expect([...bundled, 'uplot'].filter(name => !listed.includes(name as string))).toEqual([])
+    expect([...bundled, 'uplot', 'fengari', 'sprintf-js'].filter(name => !listed.includes(name as string))).toEqual([])
     const licences = read('licences.txt')
     for (const [i, { version, purl }] of components.entries()) {
       expect(purl).toBe(`pkg:npm/${listed[i]?.replace('@', '%40')}@${version}`)

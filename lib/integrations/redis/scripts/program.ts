@@ -1,5 +1,6 @@
 /**
- * The program of the thread that runs scripts. `script-thread.ts` starts and stops it.
+ * The program of the thread that runs scripts. `script-thread.ts` starts it at the first script, and stops it.
+ * The build puts the interpreter into this file.
  *
  * Lua strings are byte arrays, and `resourceLimits` counts none of them. So they are counted here: all that one script
  * makes, even if it needs them no more.
@@ -82,9 +83,9 @@ function run(fengari: Fengari, script: LuaScript): LuaValue {
 }
 
 countByteArrays()
-const name: string = 'fengari'
-// The package is CommonJS, which has no `await` outside of functions.
-import(name).then(({ default: fengari }: { default: Fengari }) => {
+// The interpreter keeps `Uint8Array` when it loads, so it must load after the counting has begun. The package is CommonJS,
+// which has no `await` outside of functions.
+import('fengari').then(({ default: fengari }) => {
   port.on('message', (script: LuaScript) => port.postMessage({ result: run(fengari, script) } satisfies ThreadMessage))
   port.postMessage('ready' satisfies ThreadMessage)
 })

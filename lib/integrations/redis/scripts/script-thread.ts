@@ -20,7 +20,6 @@ const WAITING_MAX = 1_024
 const MEMORY = { maxOldGenerationSizeMb: 32, maxYoungGenerationSizeMb: 8 }
 
 const CLOSED = 'ERR the server has closed'
-const NO_INTERPRETER = 'ERR scripts need the package fengari beside cachemesh. Write: npm install fengari'
 const NO_PROGRAM =
   'ERR scripts need a file of cachemesh that is not there. A bundler has probably left it out. Keep cachemesh out of the bundle (external).'
 const TOO_MUCH_MEMORY = `ERR the script needs more than ${MEMORY.maxOldGenerationSizeMb} MB of memory. It has changed nothing.`
@@ -122,7 +121,6 @@ async function startWorker(signal: Int32Array): Promise<Started> {
 
 function reasonOf(error: NodeJS.ErrnoException): Refusal {
   if (error.code === 'ERR_WORKER_OUT_OF_MEMORY') return new Refusal(TOO_MUCH_MEMORY)
-  if (/'fengari'/.test(error.message)) return new Refusal(NO_INTERPRETER)
   if (error.code?.endsWith('MODULE_NOT_FOUND') || error.code === 'ERR_INVALID_URL') return new Refusal(NO_PROGRAM)
   return new Refusal(`ERR the thread of the scripts has exited: ${error.message}`)
 }
