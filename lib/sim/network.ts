@@ -104,7 +104,6 @@ export class Network {
   pubsub(process: Process, self: PeerId): PubSub {
     return {
       publish: (topic, message) => this.#publish(self, topic, message),
-      reachesAll: () => true,
       subscribe: (topic, onMessage): Cancel => {
         const listener = { process, name: self, topic, onMessage }
         this.#listeners.add(listener)

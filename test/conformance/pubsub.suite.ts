@@ -77,16 +77,6 @@ export function pubsubSuite(name: string, makeWorld: () => Promise<PubSubWorld>)
       expect(receivedApart).toEqual([])
     })
 
-    test('the first message of a new member arrives once it reaches all', async () => {
-      const received: string[] = []
-      const members = await linked(3, pubsub => pubsub.subscribe(TOPIC, message => received.push(text(message))))
-      const newest = members.at(-1) as PubSub
-      await world.settle(() => newest.reachesAll(), 'it reaches all')
-      newest.publish(TOPIC, bytes('first'))
-      await world.settle(() => received.length === 2, 'both others receive it')
-      expect(received).toEqual(['first', 'first'])
-    })
-
     test('the transport reports the bytes of a message', async () => {
       const [publisher, listener] = [await make(), await make()]
       let [isReceived, reported] = [false, 0]

@@ -42,8 +42,6 @@ export interface MeshNode {
   stop(): Promise<void>
 }
 
-const KIB = 1024
-
 /** libp2p refuses connections beyond this number. Its default is too low for a large mesh. */
 const CONNECTIONS_MAX = 4_000
 
@@ -78,9 +76,6 @@ const GOSSIP = {
   // gossipsub may send several messages together, so a stream must take more than the largest one. A receiver that gets
   // too much drops the stream.
   maxInboundDataLength: 16 * GOSSIP_BYTES_MAX,
-  // gossipsub counts a KiB and the name for each topic that a peer listens to. This is enough for the topics of
-  // `topics.ts` and those of the mesh itself.
-  maxTopicBytesPerPeer: 256 * KIB,
   decodeRpcLimits: {
     maxSubscriptions: 256,
     maxMessages: 1_000,

@@ -35,8 +35,6 @@ export class Libp2pPubSub implements PubSub {
   readonly #log: Logger
   readonly #processId = randomBytes(GOSSIP_ID_BYTES - COUNTER_BYTES)
   readonly #listeners = new Map<string, Set<OnMessage>>()
-  /** The linked peers that have told their subscriptions. */
-  readonly #known = new Set<PeerId>()
   #publishedCount = 0n
   #isRunning = false
   #checkTimer: NodeJS.Timeout | undefined
@@ -78,18 +76,10 @@ export class Libp2pPubSub implements PubSub {
     }
   }
 
-  reachesAll(): boolean {
-    return [...this.#links.up()].every(({ id }) => this.#known.has(id) && !this.#lacksStream(id))
-  }
-
   /** The transport calls this when its node runs. Earlier subscriptions take effect now. */
   start(): void {
     this.#isRunning = true
     this.#gossip.addEventListener('message', event => this.#onMessage(event.detail.topic, event.detail.data))
-    this.#gossip.addEventListener('subscription-change', ({ detail }) => {
-      // The last message of a leaving peer cancels its subscriptions, and may be read after its link has closed.
-      if (detail.subscriptions.some(({ subscribe }) => subscribe)) this.#known.add(String(detail.peerId))
-    })
     this.#node.libp2p.addEventListener('peer:disconnect', event => this.#forget(event.detail))
     for (const topic of this.#listeners.keys()) this.#gossip.subscribe(topic)
     this.#checkTimer = setInterval(() => this.#reopenStreams(), CHECK_EVERY_MS).unref()
@@ -141,7 +131,6 @@ export class Libp2pPubSub implements PubSub {
   }
 
   #forget(peer: Connection['remotePeer']): void {
-    this.#known.delete(String(peer))
     this.#node.gossipTopology()?.onDisconnect?.(peer)
   }
 }

@@ -81,6 +81,8 @@ export class Stats {
   regionChangesSentTotal = 0
   /** Published messages that were dropped, because too many waited to be sent. */
   topicMessagesDroppedTotal = 0
+  /** Times that this member may have missed messages of a topic that it listens to. */
+  topicGapsTotal = 0
   /** Events of caches that did not reach the listeners, because too many happened in one turn. */
   cacheEventsDroppedTotal = 0
   /** Requests served for other members. */

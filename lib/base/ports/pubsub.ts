@@ -14,12 +14,10 @@ import type { Cancel } from './runtime.ts'
 export interface PubSub {
   publish(topic: string, message: Uint8Array): void
   subscribe(topic: string, onMessage: (message: Uint8Array) => void): Cancel
-  /** True if each linked peer can get messages, and has told at least one subscription. */
-  reachesAll(): boolean
 }
 
 /** The largest message that may be published, in bytes. A larger one is dropped. */
 export const GOSSIP_BYTES_MAX = 256 * 1024
 
 /** The gossip of a member that is alone by choice. */
-export const noPubSub: PubSub = { publish: () => {}, subscribe: () => () => {}, reachesAll: () => true }
+export const noPubSub: PubSub = { publish: () => {}, subscribe: () => () => {} }

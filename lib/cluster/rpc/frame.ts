@@ -23,6 +23,7 @@ import {
   type SignedChange
 } from './messages.ts'
 import type { LoggedWrite } from './partition-messages.ts'
+import { partBytes } from './topic-messages.ts'
 
 const MAGIC = 0xca
 /** The newest wire version of this release, and the oldest one. CONTRIBUTING.md says when they rise. */
@@ -200,6 +201,8 @@ export function roughBytes(message: Message): number {
       return message.parts.reduce((bytes, part) => bytes + regionPartBytes(part), SMALL_BYTES)
     case 'follow':
       return message.parts.reduce((bytes, part) => bytes + entryBytes(part) + namesBytes(part.evicted), SMALL_BYTES)
+    case 'publish':
+      return message.parts.reduce((bytes, part) => bytes + partBytes(part), SMALL_BYTES)
     case 'fetched':
       return SMALL_BYTES + entryBytes(message)
     case 'ask':

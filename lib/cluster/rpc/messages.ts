@@ -4,7 +4,7 @@
  *
  * A request carries a call number, and its replies carry the same number. A notice (`hello`, `cancel`, …) has no reply.
  *
- * The messages about copies, the origin and near caches stand in files of their own. Gossip about members is not in the
+ * The messages about copies, the origin, near caches and topics stand in files of their own. Gossip about members is not in the
  * table. Its layout is at the end.
  */
 import { TAGS_BYTES_MAX, TAGS_MAX } from '../../base/codec/tags.ts'
@@ -38,6 +38,7 @@ import { NEAR_LAYOUTS, readLease } from './near-messages.ts'
 import { ORIGIN_LAYOUTS } from './origin-messages.ts'
 import { REPLICA_LAYOUTS } from './partition-messages.ts'
 import { REGION_LAYOUTS } from './region-messages.ts'
+import { TOPIC_LAYOUTS } from './topic-messages.ts'
 
 /** A member raises its incarnation by one each time it refutes a suspicion or its death. A number near the end of the range is a lie. */
 const incarnation = atMost(count, 2 ** 31, 'incarnation')
@@ -303,7 +304,8 @@ export const LAYOUTS = {
   ...CHANGES_LAYOUTS,
   ...ORIGIN_LAYOUTS,
   ...REPLICA_LAYOUTS,
-  ...NEAR_LAYOUTS
+  ...NEAR_LAYOUTS,
+  ...TOPIC_LAYOUTS
 } as const
 
 export type MessageType = keyof typeof LAYOUTS
@@ -346,6 +348,7 @@ type ReplicaRequest = MessageOf<
 >
 export type Request =
   | MessageOf<'read' | 'readMany' | 'finishLoad' | 'change' | 'clear' | 'keys' | 'explain' | 'report' | 'askPermit'>
+  | MessageOf<'publish'>
   | ReplicaRequest
 /** Messages about members. */
 export const MEMBERSHIP_MESSAGES = [
@@ -364,7 +367,7 @@ export type Notice =
   | MessageOf<'hello' | 'cancel' | 'releaseLease' | 'traceparent' | 'declared' | 'surplus' | 'regionPositions'>
   | MembershipMessage
   | MessageOf<'originWritePending' | 'originWriteAwaited' | 'tokenOver'>
-  | MessageOf<'permitOver' | 'lost' | 'capacityFreed' | 'leaseAwaited' | 'persisted'>
+  | MessageOf<'permitOver' | 'lost' | 'capacityFreed' | 'leaseAwaited' | 'persisted' | 'listening'>
   | MessageOf<keyof typeof NEAR_LAYOUTS>
 export type Reply = Exclude<Message, Request | Notice>
 export type DeclaredCache = ValueOf<typeof declaredCache>

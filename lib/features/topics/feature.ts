@@ -5,25 +5,23 @@ import { checkText } from '../../api/validate.ts'
 import { awaited, waitUntil } from '../../base/async.ts'
 import { defaultCodec } from '../../base/codec/values.ts'
 import { MeshError, refuse } from '../../base/errors.ts'
-import { TOPIC_MESSAGE_BYTES_MAX } from '../../cluster/rpc/gossip-messages.ts'
+import { TOPIC_MESSAGE_BYTES_MAX } from '../../cluster/rpc/topic-messages.ts'
 import type { Modules } from '../../member/build-member.ts'
 import type { Feature } from '../../member/feature.ts'
 import { Topics } from './topics.ts'
 
-/** A start waits this long for peers that have not told their subscriptions. */
-const REACH_MS_MAX = 1_000
-/** A member that leaves sends at the usual pace for so long. The rest goes at once, and may not arrive. */
-const LAST_MS_MAX = 1_000
+/** `flush` waits at most this long for a slow member. From then on, the limits of the backlog apply. */
+const FLUSH_MS_MAX = 10_000
+/** A member that leaves waits at most this long until the others have its messages. */
+const LAST_MS_MAX = 2_000
 
 export function topics(modules: Modules): Feature {
   const topics = new Topics(modules)
-  const { clock, pubsub } = modules
+  const { clock } = modules
   let mayEnd = (): boolean => true
   return {
     calls: { topic: name => topicOf(modules, topics, name) },
     life: {
-      // A script publishes right after its start. It must know by then who listens.
-      serving: () => waitUntil(clock, clock.monotonic() + REACH_MS_MAX, () => pubsub.reachesAll()),
       // Later messages do not count, because the application may go on publishing.
       resigning: () => {
         const [hasSent, untilMs] = [topics.watch(), clock.monotonic() + LAST_MS_MAX]
@@ -49,13 +47,18 @@ function topicOf({ self, clock, topology }: Modules, topics: Topics, given: unkn
         `Expected a message of topic '${name}' to have at most ${TOPIC_MESSAGE_BYTES_MAX} bytes, got ${bytes.length}. Put the value into a cache, and publish its key.`
       )
     },
-    // The queue waits for no other member. If it is full of different topics, it takes about 9 s.
-    flush: () => awaited(waitUntil(clock, Number.POSITIVE_INFINITY, topics.watch())),
+    flush: () => awaited(waitUntil(clock, clock.monotonic() + FLUSH_MS_MAX, topics.watch())),
     on(listener) {
       topology.checkOpen()
       if (typeof listener !== 'function')
         refuse(`the listener of topic '${name}'`, 'a function', listener, 'Write topic.on((message, from) => …).')
       return topics.listen(name, (message, from) => listener(message, memberOf(from, self, topology)))
+    },
+    onGap(listener) {
+      topology.checkOpen()
+      if (typeof listener !== 'function')
+        refuse(`the gap listener of topic '${name}'`, 'a function', listener, 'Write topic.onGap(() => …).')
+      return topics.listenForGaps(name, listener)
     }
   }
 }

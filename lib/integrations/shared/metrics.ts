@@ -166,6 +166,7 @@ export const METRICS: readonly Metric[] = [
   ofMember('memoryLimitBytes', 'Bytes that the stored records may take.'),
   ofMember('originWritesPending', 'Written values that wait for the database.'),
   ofMember('topicMessagesDroppedTotal', 'Published messages that were dropped, because too many waited to be sent.'),
+  ofMember('topicGapsTotal', 'Times that this member may have missed messages of a topic that it listens to.'),
   ofMember('transferBytesTotal', 'Bytes of records that have moved between members.'),
   {
     name: 'cachemesh_safe_to_stop',

@@ -9,7 +9,6 @@ import { defaultCodec } from '../../../lib/base/codec/values.ts'
 import { CHANGE_LAYOUTS, CHANGE_REPLY_LAYOUTS } from '../../../lib/cluster/rpc/change-messages.ts'
 import { type Field, object, readWhole } from '../../../lib/cluster/rpc/fields.ts'
 import { FrameBuilder, readFrame } from '../../../lib/cluster/rpc/frame.ts'
-import { topicGossip } from '../../../lib/cluster/rpc/gossip-messages.ts'
 import { LAYOUTS, MESSAGE_TYPES, type Message, memberGossip } from '../../../lib/cluster/rpc/messages.ts'
 import { invalidationsGossip, type NearChange } from '../../../lib/cluster/rpc/near-messages.ts'
 import { tombstone } from '../../../lib/cluster/rpc/partition-messages.ts'
@@ -46,7 +45,6 @@ const FORMATS: Readonly<Record<string, Format>> = {
   },
   members: formatOf(memberGossip),
   invalidations: formatOf(invalidationsGossip),
-  topic: formatOf(topicGossip),
   greeting: { read: decodeGreeting, write: encodeGreeting },
   file: { read: readDiskFrame, write: frame => writeDiskFrame(frame, new Uint8Array(1_024)) },
   checkpoint: { read: readCheckpoint, write: writeCheckpoint },
@@ -139,7 +137,6 @@ function gossip(): Sample[] {
   return [
     ['members', { teller: 'a', records: [record('b', { zone: 'z', placementId: 's' })] }],
     ['invalidations', invalidationsGossip.read(fullReader())],
-    ['topic', { publisher: 'a', instanceId: 5, number: 6, messages: [Uint8Array.of(1, 2), Uint8Array.of(3)] }],
     ['greeting', { kind: 'accept', offer: 258 }]
   ]
 }

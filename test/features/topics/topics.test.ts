@@ -1,16 +1,8 @@
-/**
- * Topics: each listening member gets each message at most once, even if gossip is lost, doubled or out of order.
- * A faulty listener or publisher does not harm the others.
- */
+/** Topics: each listening member gets each message once. A faulty listener or publisher does not harm the others. */
 import { describe, expect, it, vi } from 'vitest'
 import type { Member } from '../../../lib/api/member.ts'
-import { ByteWriter } from '../../../lib/base/bytes.ts'
-import { defaultCodec } from '../../../lib/base/codec/values.ts'
-import { WIRE_VERSION_MIN } from '../../../lib/cluster/rpc/frame.ts'
-import { TOPIC_MESSAGE_BYTES_MAX, topicGossip } from '../../../lib/cluster/rpc/gossip-messages.ts'
-import { LISTENED_MAX, WAITING_MAX } from '../../../lib/features/topics/topics.ts'
+import { LISTENED_MAX, TOPIC_MESSAGE_BYTES_MAX } from '../../../lib/cluster/rpc/topic-messages.ts'
 import type { LocalMember } from '../../../lib/member/local-member.ts'
-import { Process } from '../../../lib/sim/world.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { asyncContext } from '../../support/async-context.ts'
 import { formed, mesh, times } from '../../support/scenario.ts'
@@ -23,12 +15,14 @@ interface Price {
 const topic = <T = unknown>(t: Cluster, by: number, name = 'prices') => mesh(t, by).topic<T>(name)
 
 /** Listens in each member, and returns the messages that each one gets, with their publisher. */
-function listenInAll(t: Cluster, name = 'prices'): { message: unknown; from: Member }[][] {
-  return t.meshes.map((_, i) => {
+async function listenInAll(t: Cluster, name = 'prices'): Promise<{ message: unknown; from: Member }[][]> {
+  const inboxes = t.meshes.map((_, i) => {
     const received: { message: unknown; from: Member }[] = []
     topic(t, i, name).on((message, from) => void received.push({ message, from }))
     return received
   })
+  await t.run(50)
+  return inboxes
 }
 
 const messagesOf = (received: readonly { message: unknown }[]): unknown[] => received.map(({ message }) => message)
@@ -44,7 +38,7 @@ function codeOf(call: () => unknown): unknown {
 describe('a published message', () => {
   it('reaches its publisher and all other listening members', async () => {
     const t = await formed(3, { seed: 7001 })
-    const received = listenInAll(t)
+    const received = await listenInAll(t)
     const price = { sku: 'lamp', price: 7, since: new Date(5), tags: new Set(['a']) }
     topic(t, 1).publish(price)
     expect(received[1]).toEqual([])
@@ -64,6 +58,7 @@ describe('a published message', () => {
         received.push(message)
         if (message !== undefined) Object.assign(message, { price: 0 })
       })
+    await t.run(50)
     topic(t, 1).publish({ sku: 'lamp', price: 7 })
     topic(t, 1).publish(undefined)
     await t.run(50)
@@ -71,9 +66,9 @@ describe('a published message', () => {
     expect(received[0]).not.toBe(received[1])
   })
 
-  it('reaches only listeners of its topic, and in order if no gossip is lost', async () => {
+  it('reaches only listeners of its topic, and in order', async () => {
     const t = await formed(2, { seed: 7003 })
-    const [prices, orders] = [listenInAll(t, 'prices'), listenInAll(t, 'orders')]
+    const [prices, orders] = [await listenInAll(t, 'prices'), await listenInAll(t, 'orders')]
     for (const i of times(5, i => i)) {
       topic(t, 0, 'prices').publish(i)
       topic(t, 0, 'orders').publish(`order ${i}`)
@@ -83,78 +78,24 @@ describe('a published message', () => {
     for (const received of orders) expect(messagesOf(received)).toEqual(times(5, i => `order ${i}`))
   })
 
-  it('shares one gossip message with the others of the same turn', async () => {
+  it('shares one request with the others of the same turn, and goes only to members that listen', async () => {
     const t = await formed(3, { seed: 7004 })
-    const gossipSizes: number[] = []
-    const { stop } = collectGossipSizes(t, gossipSizes)
-    const received = listenInAll(t)
+    const heard = vi.fn()
+    topic(t, 1).on(heard)
+    await t.run(50)
+    const served = (): number[] => t.meshes.map(member => member.stats().requestsServedTotal)
+    const before = served()
     for (const i of times(500, i => i)) topic(t, 0).publish({ sku: `sku ${i}`, price: i })
     await t.run(50)
-    stop()
-    expect(gossipSizes).toHaveLength(1)
-    expect(received.map(inbox => inbox.length)).toEqual([500, 500, 500])
-  })
-
-  it('arrives at most once, and usually does, while gossip is lost, doubled and late', async () => {
-    const faults = { gossipLoss: 0.2, gossipDuplication: 0.5, delayMsMin: 0.2, delayMsMax: 40 }
-    const t = await formed(3, { seed: 7005, faults })
-    await t.run('5s')
-    const received = listenInAll(t)
-    for (const i of times(200, i => i)) {
-      topic(t, i % 3).publish(i)
-      await t.run(7)
-    }
-    await t.run('2s')
-    for (const [by, inbox] of received.entries()) {
-      const messages = messagesOf(inbox) as number[]
-      expect(new Set(messages).size).toBe(messages.length)
-      expect(messages.length).toBeGreaterThan(120)
-      expect(messages.length).toBeLessThan(200)
-      for (const by of [0, 1, 2]) {
-        const ofOne = messages.filter(i => i % 3 === by)
-        expect(ofOne, 'in the order of their publisher').toEqual([...ofOne].sort((a, b) => a - b))
-      }
-      // A member gets its own messages without gossip, so none is lost.
-      expect(messages.filter(i => i % 3 === by)).toHaveLength(times(200, i => i).filter(i => i % 3 === by).length)
-    }
-  })
-
-  it('does not reach the other side of a split, not even later', async () => {
-    const t = await formed(3, { seed: 7006 })
-    const received = listenInAll(t)
-    t.cut([0], [1, 2])
-    topic(t, 0).publish('lost')
-    await t.run('1s')
-    t.heal()
-    await t.run('5s')
-    topic(t, 0).publish('heard')
-    await t.run(50)
-    expect(received.map(messagesOf)).toEqual([['lost', 'heard'], ['heard'], ['heard']])
+    expect(served().map((count, i) => count - (before[i] as number))).toEqual([0, 1, 0])
+    expect(heard).toHaveBeenCalledTimes(500)
   })
 })
 
 describe('a publisher', () => {
-  it('is ignored if it is unknown, dead, or another process with a known name', async () => {
-    const t = await formed(3, { seed: 7007 })
-    const received = listenInAll(t)
-    const instanceId = t.partsOf(0).membership.view.get('member-2')?.instanceId as number
-    publishAs(t, 'nobody', 1)
-    publishAs(t, 'member-2', instanceId + 1)
-    await t.run(50)
-    expect(received.map(messagesOf)).toEqual([[], [], []])
-    publishAs(t, 'member-2', instanceId)
-    await t.run(50)
-    expect(messagesOf(received[0] ?? [])).toEqual(['said'])
-    t.crash(2)
-    await t.run('10s')
-    publishAs(t, 'member-2', instanceId, 2)
-    await t.run(50)
-    expect(messagesOf(received[0] ?? [])).toEqual(['said'])
-  })
-
   it('is heard again after a restart with the same name', async () => {
     const t = await formed(2, { seed: 7008 })
-    const received = listenInAll(t)[0] as { message: unknown; from: Member }[]
+    const received = (await listenInAll(t))[0] as { message: unknown; from: Member }[]
     for (const i of times(3, i => i)) {
       topic(t, 1).publish(i)
       await t.run(20)
@@ -168,7 +109,7 @@ describe('a publisher', () => {
 
   it('is heard until it has left, and then gets ERR_MESH_LEFT', async () => {
     const t = await formed(2, { seed: 7009 })
-    const received = listenInAll(t)[0] as { message: unknown; from: Member }[]
+    const received = (await listenInAll(t))[0] as { message: unknown; from: Member }[]
     const leaving = mesh(t, 1).leave()
     topic(t, 1).publish('bye')
     await t.until(leaving)
@@ -188,28 +129,6 @@ describe('a publisher', () => {
     stop()
     await t.run(50)
     expect(received).toEqual([])
-  })
-
-  it('does not wait if it publishes too much, and dropped messages are counted', { tags: ['long'] }, async () => {
-    // With equal delays, no batch overtakes another one. An overtaken one would be dropped.
-    const t = await formed(2, { seed: 7011, faults: { delayMsMin: 1, delayMsMax: 1 } })
-    const received = listenInAll(t)
-    const warnings: string[] = []
-    mesh(t, 0).on('warning', ({ code }) => warnings.push(code))
-    for (const i of times(WAITING_MAX + 100, i => i)) topic(t, 0).publish(i)
-    await t.run('1s')
-    expect(mesh(t, 0).stats().topicMessagesDroppedTotal).toBe(100)
-    expect(warnings).toEqual(['CACHEMESH_TOPIC_FULL'])
-    expect(received.map(messagesOf)).toEqual([times(WAITING_MAX, i => i), times(WAITING_MAX, i => i)])
-  })
-
-  it.each(['flush', 'leave'])('sends its waiting messages at the usual pace before %s completes', async call => {
-    const t = await formed(1, { seed: 7090 })
-    const heardMs: number[] = []
-    topic(t, 0).on(() => void heardMs.push(t.now))
-    times(50, () => topic(t, 0).publish('x'.repeat(60_000)))
-    await t.until<unknown>(call === 'flush' ? topic(t, 0).flush() : mesh(t, 0).leave())
-    expect(new Set(heardMs).size).toBe(50)
   })
 
   it('does not hold a topic up for long behind a burst on thousands of others', async () => {
@@ -244,6 +163,7 @@ describe('a listener', () => {
     const stopFirst = topic(t, 0).on(message => first.push(message))
     const stopSecond = topic(t, 0).on(message => second.push(message))
     const publish = async (message: unknown): Promise<void> => {
+      await t.until(topic(t, 0).flush())
       topic(t, 1).publish(message)
       await t.run(50)
     }
@@ -270,6 +190,7 @@ describe('a listener', () => {
       throw new Error('mine too')
     })
     topic(t, 0).on(message => received.push(message))
+    await t.run(50)
     for (const i of times(3, i => i)) topic(t, 1).publish(i)
     await t.run(50)
     expect(received).toEqual([0, 1, 2])
@@ -277,7 +198,7 @@ describe('a listener', () => {
 
   it('may publish messages and stop itself while it runs', async () => {
     const t = await formed(2, { seed: 7015 })
-    const received = listenInAll(t, 'echoes')
+    const received = await listenInAll(t, 'echoes')
     const stop = topic<number>(t, 0).on(message => {
       if (message === 3) stop()
       topic(t, 0, 'echoes').publish(message)
@@ -290,13 +211,14 @@ describe('a listener', () => {
 
   it('does not get messages that cannot be decoded', async () => {
     const t = await formed(2, { seed: 7016 })
-    const received = listenInAll(t)
-    const instanceId = t.partsOf(0).membership.view.get('member-1')?.instanceId as number
-    publishAs(t, 'member-1', instanceId, 1, Uint8Array.of(99, 1))
+    const received = await listenInAll(t)
+    const parts = [{ topic: 'prices', messageBytes: 2, offset: 0, bytes: Uint8Array.of(99, 1) }]
+    const { client } = (mesh(t, 1) as LocalMember).modules
+    await t.until(client.ask('member-0', { type: 'publish', number: 9, missed: [], parts }, { timeoutMs: 100 }))
     await t.run(50)
     expect(received.map(messagesOf)).toEqual([[], []])
     expect(mesh(t, 0).stats().linksRefusedTotal).toBe(1)
-    publishAs(t, 'member-1', instanceId, 2)
+    topic(t, 1).publish('said')
     await t.run(50)
     expect(messagesOf(received[0] ?? [])).toEqual(['said'])
   })
@@ -313,8 +235,10 @@ describe('a topic', () => {
     )
     expect(codeOf(() => prices.publish({ price: () => 7 }))).toBe('ERR_MESH_VALUE')
     expect(codeOf(() => prices.publish('x'.repeat(TOPIC_MESSAGE_BYTES_MAX)))).toBe('ERR_MESH_VALUE_TOO_LARGE')
-    expect(() => prices.publish('x'.repeat(TOPIC_MESSAGE_BYTES_MAX))).toThrow(/at most 65536 bytes.* publish its key/)
+    // UTF-8 takes two bytes for each of these characters.
+    expect(() => prices.publish('é'.repeat(TOPIC_MESSAGE_BYTES_MAX / 2))).toThrow(/16777216 bytes/)
     expect(() => prices.on('x' as never)).toThrow(/the listener of topic 'prices' to be a function/)
+    expect(() => prices.onGap('x' as never)).toThrow(/the gap listener of topic 'prices' to be a function/)
   })
 
   it('refuses a listener if the member already listens to 128 others', async () => {
@@ -325,74 +249,6 @@ describe('a topic', () => {
     stops[1]?.()
     expect(topic(t, 0, 'one more').on(() => {})).toBeTypeOf('function')
   })
-})
-
-/** Publishes gossip under any name, as each process with the secret could. */
-function publishAs(t: Cluster, publisher: string, instanceId: number, number = 1, bytes?: Uint8Array): void {
-  const to = new ByteWriter()
-  const message = bytes ?? defaultCodec.encode('said', { topic: 'prices' })
-  to.u8(WIRE_VERSION_MIN)
-  topicGossip.write(to, { publisher, instanceId, number, messages: [message] })
-  outsider(t).publish('cachemesh/sim/topic/prices', to.finish())
-}
-
-/** Collects the sizes of all gossip messages of the topic. */
-function collectGossipSizes(t: Cluster, sizes: number[]): { stop: () => void } {
-  return { stop: outsider(t).subscribe('cachemesh/sim/topic/prices', message => sizes.push(message.length)) }
-}
-
-it.each([
-  ['until its gossip reaches all others', true],
-  ['a second at most for a member that its gossip does not reach', false]
-])('the start of a member waits %s', async (_, reaches) => {
-  const t = await formed(2, { seed: 7090, options: index => ({ weight: index }) })
-  t.crash(0)
-  await t.run('5s')
-  t.restart(0)
-  const reachesAll = vi.spyOn((mesh(t, 0) as LocalMember).modules.pubsub, 'reachesAll').mockReturnValue(false)
-  await t.run(700)
-  expect(mesh(t, 0).state).toBe('joining')
-  reachesAll.mockReturnValue(reaches)
-  await t.run(reaches ? 20 : 700)
-  expect(mesh(t, 0).state).toBe('ready')
-})
-
-function outsider(t: Cluster) {
-  return t.network.pubsub(new Process('outsider', 0), 'outsider')
-}
-
-it('a message is not dropped because one of another topic has overtaken it', async () => {
-  const t = await formed(2, { seed: 1490 })
-  const names = times(40, i => `topic-${i}`)
-  const heard: unknown[] = []
-  for (const name of names)
-    mesh(t, 1)
-      .topic(name)
-      .on(message => void heard.push(message))
-  await t.run('2s')
-  for (const name of names) mesh(t, 0).topic(name).publish(name)
-  await t.until(mesh(t, 0).leave())
-  await t.run('1s')
-  expect(new Set(heard)).toEqual(new Set(names))
-})
-
-it('a listener that begins anew after each message gets no late double', async () => {
-  const t = await formed(2, { seed: 1491 })
-  const [gossip, heard]: [Uint8Array[], unknown[]] = [[], []]
-  outsider(t).subscribe('cachemesh/sim/topic/prices', bytes => gossip.push(bytes))
-  const listenOnce = (): void => {
-    const stop = topic(t, 1).on(message => {
-      heard.push(message)
-      stop()
-      listenOnce()
-    })
-  }
-  listenOnce()
-  topic(t, 0).publish('once')
-  await t.run('3s')
-  outsider(t).publish('cachemesh/sim/topic/prices', gossip[0] as Uint8Array)
-  await t.run('1s')
-  expect(heard).toEqual(['once'])
 })
 
 it('does not name a publisher as left if its last messages come after its goodbye', async () => {

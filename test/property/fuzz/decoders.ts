@@ -20,7 +20,6 @@ import { formatAddress, parseAddress, parseListen } from '../../../lib/base/port
 import { expandRange } from '../../../lib/cluster/discovery/sources.ts'
 import { readWhole } from '../../../lib/cluster/rpc/fields.ts'
 import { type Frame, FrameBuilder, readFrame } from '../../../lib/cluster/rpc/frame.ts'
-import { type Published, TOPIC_MESSAGE_BYTES_MAX, topicGossip } from '../../../lib/cluster/rpc/gossip-messages.ts'
 import { MESSAGE_TYPES, type MessageOf, type MessageType, memberGossip } from '../../../lib/cluster/rpc/messages.ts'
 import { invalidationsGossip } from '../../../lib/cluster/rpc/near-messages.ts'
 import { MemcachedConversation } from '../../../lib/integrations/memcached/conversation.ts'
@@ -92,8 +91,6 @@ export const DECODERS: readonly Decoder[] = [
     from => readWhole(invalidationsGossip, from),
     invalidationsGossip.write
   ),
-  // Each published message becomes a `Uint8Array`, and an empty message has only four bytes.
-  pubsubDecoder('published', 4, VIEWS, randomPublished, readNumbered, topicGossip.write),
   {
     name: 'greeting',
     share: 6,
@@ -285,24 +282,6 @@ export function randomGossip(dice: Dice): Draft {
 
 function randomInvalidations(dice: Dice): Draft {
   return draftOf(to => invalidationsGossip.write(to, randomFrom(dice, invalidationsGossip.read)))
-}
-
-function randomPublished(dice: Dice): Draft {
-  const messages = Array.from({ length: dice.size(30) }, () =>
-    randomFrom(dice, from => from.bytes(TOPIC_MESSAGE_BYTES_MAX, 'message'))
-  )
-  const [publisher, instanceId] = [
-    randomFrom(dice, from => from.text(256, 'publisher')),
-    randomFrom(dice, from => from.f64())
-  ]
-  const number = dice.chance(0.9) ? 1 + dice.below(1_000_000) : dice.number()
-  return draftOf(to => topicGossip.write(to, { publisher, instanceId, number, messages }))
-}
-
-function readNumbered(from: ByteReader): Published {
-  const published = readWhole(topicGossip, from)
-  if (!Number.isSafeInteger(published.number)) throw new Error('the number is not a safe integer')
-  return published
 }
 
 /** A decoder of one kind of message between members that have no link. */

@@ -94,7 +94,6 @@ export class Victim {
         },
         pubsub: {
           publish: () => {},
-          reachesAll: () => true,
           subscribe: (topic, listener) => {
             this.#gossipListeners.set(topic.slice(topic.lastIndexOf('/') + 1), listener)
             return () => {}

@@ -13,6 +13,7 @@ const REQUESTS = {
   explain: true,
   askPermit: true,
   report: true,
+  publish: true,
   keys: true,
   finishLoad: true,
   change: true,

@@ -19,7 +19,6 @@ beforeEach(() => {
   const log = { warn: (_: object, line: string) => void lines.push(line) } as unknown as Logger
   const throttledLog = new ThrottledLog({ clock: new ManualClock(), log, stats })
   const pubsub = {
-    reachesAll: () => true,
     publish: (topic: string, message: Uint8Array) => void published.push({ topic, message }),
     subscribe: (_: string, onMessage: (message: Uint8Array) => void) => {
       listener = onMessage

@@ -1,0 +1,35 @@
+/** Messages about topics (PROTOCOL, "Topics"). They are a part of the table in `messages.ts`. */
+import { atMost, bytes, count, listOf, object, real, text, type ValueOf } from './fields.ts'
+
+/** The largest message of an application. A request to the Redis server fits, with the bytes of its encoding. */
+export const TOPIC_MESSAGE_BYTES_MAX = 16 * 1024 ** 2
+/** The bytes and the parts in one batch. A larger message takes several batches. */
+export const BATCH_BYTES_MAX = 512 * 1024
+export const BATCH_PARTS_MAX = 1_024
+/** Topics that one member may listen to. All other members remember them. */
+export const LISTENED_MAX = 128
+
+const topic = text(256, 'topic')
+const topics = listOf(topic, LISTENED_MAX, 'topics')
+
+/** The bytes of a message from `offset` on. Most messages have a single part. */
+const part = object({
+  topic,
+  messageBytes: atMost(count, TOPIC_MESSAGE_BYTES_MAX, 'message size'),
+  offset: count,
+  bytes: bytes(BATCH_BYTES_MAX, 'part')
+})
+export type Part = ValueOf<typeof part>
+
+export const TOPIC_LAYOUTS = {
+  /** All topics that the sender listens to. */
+  listening: { topics },
+  /** The next batch for the receiver. `missed` has the topics of which earlier messages were dropped. */
+  publish: { number: real, missed: topics, parts: listOf(part, BATCH_PARTS_MAX, 'parts') },
+  published: {}
+} as const
+
+/** About the size of a part on the wire. */
+export function partBytes({ topic, bytes }: Pick<Part, 'topic' | 'bytes'>): number {
+  return 16 + topic.length + bytes.length
+}
