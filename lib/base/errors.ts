@@ -90,6 +90,16 @@ export const ERROR_CODES = {
     retryable: true,
     todo: 'Try again, or spread what so many change over several keys or a counter.'
   },
+  ERR_MESH_LOCK_TIMEOUT: {
+    when: '`using` did not get its lock within `wait`, and has not run the work. If a fault of the mesh was the reason, `cause` has it.',
+    retryable: true,
+    todo: 'Try again, raise `wait`, or hold the lock more briefly.'
+  },
+  ERR_MESH_LOCK_LOST: {
+    when: 'The reason of the `signal` of a lock whose lease has ended before its release. Another process may hold the lock.',
+    retryable: true,
+    todo: 'Stop the work, and take the lock again. Raise `ttl` if the process blocks for that long.'
+  },
   ERR_MESH_PARTIAL: {
     when: 'A part failed: of a batch some keys, of a clear or of tags some members. `values` has what succeeded, `errors` the failures by position.',
     retryable: false,

@@ -39,7 +39,7 @@ const ENTRIES = [
   ...['index', 'testing', 'data-thread'],
   ...['dashboard/dashboard', 'cli/main', 'health', 'opentelemetry', 'prometheus'].map(name => `integrations/${name}`),
   'integrations/redis/scripts/program',
-  ...['drizzle', 'keyv', 'memcached', 'nest', 'next', 'postgres', 'rate-limit', 'redis', 'session', 'unstorage'].map(
+  ...['drizzle', 'keyv', 'lock', 'memcached', 'nest', 'next', 'postgres', 'rate-limit', 'redis', 'session', 'unstorage'].map(
     name => `integrations/${name}`
   )
 ].map(name => `${name}.ts`)

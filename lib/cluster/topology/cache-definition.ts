@@ -24,7 +24,7 @@ export const DEFAULT_LOAD_TIMEOUT = '10s'
 /** A value or a promise of it. Callbacks with this return type, such as loaders, may be synchronous or async. */
 export type Awaitable<T> = T | PromiseLike<T>
 
-/** The version of a value as a string. Later versions are greater. It can serve as an ETag. */
+/** The version of a value: a safe integer in base 36, as a string. Later versions are greater. It can serve as an ETag. */
 export type Version = string & { readonly __version: unique symbol }
 
 export interface Entry<V> {

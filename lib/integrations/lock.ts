@@ -1,0 +1,116 @@
+/**
+ * `cachemesh/lock`: distributed locks, leader election, and cron ticks that run in one process only.
+ *
+ *   const locks = createLocks(mesh)
+ *   await locks.using('report', ({ signal, token }) => writeReport(signal, token))
+ *
+ * A lock is a lease: a key with a TTL, which its holder renews. A holder that stalls for longer than the TTL loses it, and
+ * both sides of a network split can grant it. So the work gets a signal and a fencing token.
+ */
+import type { Awaitable, Duration, Mesh } from '../index.ts'
+import { Election, type Leadership } from './lock/election.ts'
+import type { Lease, Lock } from './lock/lease.ts'
+import { LockTable } from './lock/lock-table.ts'
+import { checkCall, checkOptions, durationMs, LEASE, minMembersOf, signalOf, TICK, WAIT } from './lock/options.ts'
+import { Waiters } from './lock/waiters.ts'
+import { checkMesh } from './shared/check-mesh.ts'
+
+export type { Leadership, Lease, Lock }
+
+export interface LeaseOptions {
+  /**
+   * How long a lease lasts without a renewal, from '1s' to '1d'. Others wait so long for the lock of a process that has
+   * crashed, and a process that stalls for so long loses its lock. Default '10s'.
+   */
+  readonly ttl?: Duration | undefined
+}
+
+export interface LocksOptions extends LeaseOptions {
+  /** The name of the cache that holds the locks. The ticks of `once` are in `<name>/once`. Default 'locks'. */
+  readonly name?: string | undefined
+  /**
+   * Refuses locks and ticks with `ERR_MESH_MIN_MEMBERS`, and gives up held locks, while this process sees fewer members
+   * with keys. With more than half of your processes, the smaller side of a split gets no locks. Caches are not affected.
+   * Default 1.
+   */
+  readonly minMembers?: number | undefined
+}
+
+export interface UsingOptions extends LeaseOptions {
+  /** How long to wait for the lock. After that, the call fails with `ERR_MESH_LOCK_TIMEOUT`. Default '30s'. */
+  readonly wait?: Duration | undefined
+  /** Cancels the wait. It has no effect once the work has begun. */
+  readonly signal?: AbortSignal | undefined
+}
+
+export interface OnceOptions {
+  /** How long the mesh remembers that the tick has run. Default '1h'. */
+  readonly ttl?: Duration | undefined
+}
+
+export interface Locks {
+  /**
+   * Waits for the lock, runs `work`, and releases the lock when `work` has settled. Returns the result of `work`. Callers
+   * in one process get the lock in the order of their calls. A lock is not reentrant.
+   *
+   * @example await locks.using(`import:${shop}`, ({ signal }) => importProducts(shop, signal))
+   */
+  using<T>(name: string, work: (lease: Lease) => Awaitable<T>, options?: UsingOptions): Promise<T>
+  /**
+   * Takes the lock if it is free, and returns undefined otherwise. The lock renews itself until you release it.
+   *
+   * @example await using lock = await locks.tryAcquire('reindex')
+   */
+  tryAcquire(name: string, options?: LeaseOptions): Promise<Lock | undefined>
+  /**
+   * Makes this process a candidate for leader. `work` is called each time that it becomes the leader, and must stop what
+   * it has started when the `signal` of the lease aborts. The process stays the leader even if `work` returns. If `work`
+   * throws, it logs a warning and steps down, and is a candidate again a second later.
+   *
+   * @example const leadership = locks.lead('outbox', ({ signal }) => relayOutbox(signal))
+   */
+  lead(name: string, work: (lease: Lease) => Awaitable<unknown>, options?: LeaseOptions): Leadership
+  /**
+   * Runs `work` in only one of the processes that call this with the same name, which should contain the time of the tick.
+   * Returns true in that process, when `work` has finished, and false in the others. If `work` fails, or its process
+   * crashes, no other process runs it instead.
+   *
+   * @example await locks.once(`cleanup:${tick.toISOString()}`, deleteOldCarts)
+   */
+  once(name: string, work: () => Awaitable<unknown>, options?: OnceOptions): Promise<boolean>
+}
+
+/**
+ * Returns the locks of a mesh. All processes that use the same `name` share them.
+ *
+ * @example const locks = createLocks(mesh, { minMembers: 2 })
+ */
+export function createLocks(mesh: Mesh, options?: LocksOptions): Locks {
+  checkMesh(mesh)
+  const given = checkOptions('createLocks', options, ['name', 'ttl', 'minMembers'])
+  const defaultTtlMs = durationMs(LEASE, given.ttl)
+  const table = new LockTable(mesh, given.name ?? 'locks', minMembersOf(given.minMembers))
+  const waiters = new Waiters(table)
+  const ttlMsOf = (ttl: Duration | undefined): number => durationMs(LEASE, ttl ?? defaultTtlMs)
+  return {
+    async using(name, work, options) {
+      const { ttl, wait, signal } = checkCall('using', { name, work }, options, ['ttl', 'wait', 'signal'])
+      const terms = { ttlMs: ttlMsOf(ttl), waitMs: durationMs(WAIT, wait), signal: signalOf(signal) }
+      return await waiters.run(name, work, terms)
+    },
+    async tryAcquire(name, options) {
+      const { ttl } = checkCall('tryAcquire', { name }, options, ['ttl'])
+      return await table.tryAcquire(name, ttlMsOf(ttl))
+    },
+    lead(name, work, options) {
+      const { ttl } = checkCall('lead', { name, work }, options, ['ttl'])
+      return new Election(mesh, table, { name, work, ttlMs: ttlMsOf(ttl) })
+    },
+    async once(name, work, options) {
+      const { ttl } = checkCall('once', { name, work }, options, ['ttl'])
+      const isClaimed = await table.claimTick(name, durationMs(TICK, ttl))
+      if (isClaimed) await work()
+      return isClaimed
+    }
+  }
+}

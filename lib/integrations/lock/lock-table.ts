@@ -1,0 +1,156 @@
+/**
+ * Locks and ticks as keys of the mesh. A lock is held by whoever has created its key, and its value names this owner.
+ *
+ * Each key has two backups, and a write waits for one of them. So a grant survives the crash of any one member, and a
+ * member that hangs delays only the locks that it is primary of.
+ *
+ * The locks have a cache of their own, which never loads. Such a cache is evicted only while it is the largest one of a
+ * full member. The ticks of `once` last much longer, so they are in a second cache.
+ */
+import { randomUUID } from 'node:crypto'
+import { type Cache, isMeshError, type Mesh, MeshError, type Version } from '../../index.ts'
+import { HeldLock } from './lease.ts'
+
+/** This keeps the cache of the locks small, at about 150 bytes for each. */
+const HELD_MAX = 10_000
+/** A waiter that has crashed or given up delays the others for so long. */
+const RESERVATION_TTL = '500ms'
+
+const CACHE_OPTIONS = { ttl: '1m', backups: 2, backupAcks: 'quorum', near: false, regions: false } as const
+
+/** The name of a lock, or the reservation for its next holder. */
+type LockKey = string | readonly [name: string, kind: 'next']
+
+export class LockTable {
+  readonly #mesh: Mesh
+  readonly #minMembers: number
+  readonly #locks: Cache<string, LockKey>
+  readonly #ticks: Cache<string>
+  #held = 0
+
+  constructor(mesh: Mesh, name: string, minMembers: number) {
+    this.#mesh = mesh
+    this.#minMembers = minMembers
+    this.#locks = mesh.cache<string, LockKey>(name, CACHE_OPTIONS)
+    this.#ticks = mesh.cache<string>(`${name}/once`, CACHE_OPTIONS)
+  }
+
+  /** Undefined if another owner has the lock. */
+  async tryAcquire(name: string, ttlMs: number, signal?: AbortSignal): Promise<HeldLock | undefined> {
+    this.#checkMembers()
+    if (this.#held >= HELD_MAX) throw tooManyLocks(name)
+    // Each attempt has an owner of its own. So a late delete for a failed attempt cannot free a later grant.
+    const [owner, askedAtMs] = [randomUUID(), performance.now()]
+    const version = await this.#create(name, owner, ttlMs, signal)
+    if (version === false) return undefined
+    const lock = new HeldLock(this.#mesh, {
+      ...{ name, token: tokenOf(version), ttlMs, askedAtMs },
+      renew: () => this.#renew(name, owner, ttlMs),
+      free: () => this.#free(name, owner)
+    })
+    if (lock.isHeld) return this.#watched(lock)
+    void lock.release()
+    const message = `The mesh took longer to grant the lock '${name}' than its ttl of ${ttlMs} ms. Try again, or raise the ttl.`
+    throw new MeshError('ERR_MESH_TIMEOUT', message, { key: name })
+  }
+
+  /** True for the first caller with this name. */
+  async claimTick(name: string, ttlMs: number): Promise<boolean> {
+    this.#checkMembers()
+    const version = await this.#ticks.compareAndSet(name, null, this.#mesh.id, { ttl: ttlMs })
+    this.#checkMembers()
+    return version !== false
+  }
+
+  /** The waiter whose turn is next, if there is one. Reservations serve only fairness, so they may be lost. */
+  reservationOf(name: string, signal: AbortSignal): Promise<string | undefined> {
+    return this.#locks.get([name, 'next'], { signal })
+  }
+
+  async reserve(name: string, waiter: string, signal: AbortSignal): Promise<void> {
+    await this.#locks.set([name, 'next'], waiter, { ttl: RESERVATION_TTL, backupAcks: 0, signal })
+  }
+
+  cancelReservation(name: string): void {
+    this.#locks
+      .delete([name, 'next'])
+      .catch(error => this.#mesh.reportFallback('the next waiter for a lock is delayed for a moment', error))
+  }
+
+  async #create(name: string, owner: string, ttlMs: number, signal?: AbortSignal): Promise<Version | false> {
+    let isCreated = false
+    try {
+      const version = await this.#locks.compareAndSet(name, null, owner, { ttl: ttlMs, signal })
+      isCreated = version !== false
+      // In a split, the write waits for its backups until they are given up, and then succeeds without them.
+      this.#checkMembers()
+      return version
+    } catch (error) {
+      if (isCreated || mayBeWritten(error)) void this.#free(name, owner)
+      throw error
+    }
+  }
+
+  async #renew(name: string, owner: string, ttlMs: number): Promise<boolean> {
+    let isOwner = false
+    const keepIfOwner = (stored: string | undefined): string | undefined => {
+      isOwner = stored === owner
+      return isOwner ? owner : undefined
+    }
+    await this.#locks.update(name, keepIfOwner, { ttl: ttlMs })
+    return isOwner
+  }
+
+  async #free(name: string, owner: string): Promise<void> {
+    try {
+      await this.#locks.apply(name, 'DELIFEQ', owner)
+    } catch (error) {
+      this.#mesh.reportFallback('a lock may stay taken until its ttl is over', error)
+    }
+  }
+
+  /** Counts the lock, and gives it up on the smaller side of a split before the larger side can grant it again. */
+  #watched(lock: HeldLock): HeldLock {
+    const stopWatching = this.#mesh.on('view', () => {
+      if (!this.#hasMembers()) lock.lose(`it sees fewer than ${this.#minMembers} members (minMembers)`)
+    })
+    this.#held++
+    lock.signal.addEventListener('abort', () => {
+      this.#held--
+      stopWatching()
+    })
+    return lock
+  }
+
+  #hasMembers(): boolean {
+    return this.#minMembers === 1 || this.#countMembers() >= this.#minMembers
+  }
+
+  #countMembers(): number {
+    return this.#mesh.members.filter(({ status, weight }) => status === 'alive' && weight > 0).length
+  }
+
+  #checkMembers(): void {
+    // After `leave`, the cache has the better error.
+    if (this.#hasMembers() || this.#mesh.state === 'left') return
+    throw new MeshError(
+      'ERR_MESH_MIN_MEMBERS',
+      `Expected at least ${this.#minMembers} members with keys for a lock or a tick (minMembers), and this process sees ${this.#countMembers()}. Try again when the others are back.`
+    )
+  }
+}
+
+/** A later write of a key has a higher version, also after a takeover. */
+function tokenOf(version: Version): number {
+  return Number.parseInt(version, 36)
+}
+
+/** The reason of a signal is no `MeshError`, and says nothing about the write. */
+function mayBeWritten(error: unknown): boolean {
+  return !isMeshError(error) || error.outcome === 'unknown' || error.code === 'ERR_MESH_BACKUPS'
+}
+
+function tooManyLocks(name: string): MeshError {
+  const message = `This process holds ${HELD_MAX} locks already, which is the limit, so it cannot take '${name}'. Release each lock that tryAcquire returns.`
+  return new MeshError('ERR_MESH_OVERLOADED', message, { key: name })
+}

@@ -1,0 +1,57 @@
+/** Simulated members with locks. The locks have timers of their own, which `pass` moves along with the virtual time. */
+import { onTestFinished, vi } from 'vitest'
+import type { Mesh } from '../../../lib/index.ts'
+import { createLocks, type Locks, type LocksOptions } from '../../../lib/integrations/lock.ts'
+import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
+import { formed, mesh } from '../../support/scenario.ts'
+
+const STEP_MS = 10
+const SETTLE_MS_MAX = 60_000
+
+export class World {
+  readonly t: Cluster
+  readonly #options: LocksOptions
+  readonly #locks = new WeakMap<Mesh, Locks>()
+
+  private constructor(t: Cluster, options: LocksOptions) {
+    this.t = t
+    this.#options = options
+  }
+
+  static async of(size: number, options: LocksOptions = {}, cluster: Partial<ClusterOptions> = {}): Promise<World> {
+    const t = await formed(size, { seed: 116, ...cluster })
+    vi.useFakeTimers({ toFake: ['setTimeout', 'clearTimeout', 'performance'] })
+    vi.spyOn(Math, 'random').mockReturnValue(0.5)
+    onTestFinished(() => void vi.useRealTimers())
+    return new World(t, options)
+  }
+
+  locks(index: number): Locks {
+    const member = mesh(this.t, index)
+    if (!this.#locks.has(member)) this.#locks.set(member, createLocks(member, this.#options))
+    return this.#locks.get(member) as Locks
+  }
+
+  async pass(ms: number, afterStep = (): void => {}): Promise<void> {
+    for (let passedMs = 0; passedMs < ms; passedMs += STEP_MS) {
+      await this.t.run(STEP_MS)
+      vi.advanceTimersByTime(STEP_MS)
+      afterStep()
+    }
+  }
+
+  async until<T>(promise: Promise<T>): Promise<T> {
+    let isSettled = false
+    const note = (): void => {
+      isSettled = true
+    }
+    promise.then(note, note)
+    for (let ms = 0; !isSettled && ms < SETTLE_MS_MAX; ms += STEP_MS) await this.pass(STEP_MS)
+    if (!isSettled) throw new Error(`The promise has not settled within ${SETTLE_MS_MAX} ms.`)
+    return promise
+  }
+}
+
+export function sleep(ms: number): Promise<void> {
+  return new Promise(resolve => setTimeout(resolve, ms))
+}
