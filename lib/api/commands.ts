@@ -4,6 +4,9 @@ import type { Awaitable, Version } from '../cluster/topology/cache-definition.ts
 /** With scores, each member is a list of two. */
 type Members = readonly (Buffer | string | readonly [member: Buffer, score: string])[]
 
+/** An entry of a stream: its id, such as `1700000000000-0`, and its fields, each followed by its value. */
+export type StreamEntry = readonly [id: string, fields: readonly Buffer[]]
+
 /** The reply of each command. */
 export interface CommandReplies {
   /** Returns the value as it is now. */
@@ -71,8 +74,8 @@ export interface CommandReplies {
   PEXPIREAT: number
   /** Keeps the value for ever. Returns 1 if it had an expiry. */
   PERSIST: number
-  /** Returns `string`, `hash`, `set`, `zset` or `list`, or `none`. */
-  TYPE: 'string' | 'hash' | 'list' | 'set' | 'zset' | 'none'
+  /** Returns `string`, `hash`, `set`, `zset`, `list` or `stream`, or `none`. */
+  TYPE: 'string' | 'hash' | 'list' | 'set' | 'zset' | 'stream' | 'none'
 
   /** Writes fields of a hash: a field and its value, and so on. Returns the number of new fields. */
   HSET: number
@@ -195,6 +198,24 @@ export interface CommandReplies {
   LINSERT: number
   /** Returns the place of a value, with the options `RANK`, `COUNT` and `MAXLEN`. */
   LPOS: number | null | readonly number[]
+
+  /**
+   * Appends an entry to a stream: the options `NOMKSTREAM`, `MAXLEN` and `MINID`, an id or `*`, and then fields with
+   * their values. Returns the id.
+   */
+  XADD: string | null
+  /** Returns the number of entries. */
+  XLEN: number
+  /** Returns the entries between two ids, with the option `COUNT`. `-` and `+` are the two ends. */
+  XRANGE: readonly StreamEntry[] | null
+  /** The same from the newest entry. The higher id comes first. */
+  XREVRANGE: readonly StreamEntry[] | null
+  /** Returns the entries after an id, which may be followed by `COUNT`. It does not wait for new ones. */
+  XREAD: readonly StreamEntry[]
+  /** Removes the oldest entries, by `MAXLEN` or `MINID`. Returns how many there were. */
+  XTRIM: number
+  /** Removes the entries with these ids. Returns how many there were. */
+  XDEL: number
 }
 export type CommandName = keyof CommandReplies
 

@@ -15,6 +15,7 @@ import { type ChannelMessage, Channels } from './redis/channels.ts'
 import { serve } from './redis/conversation.ts'
 import { Scripts } from './redis/scripts/scripts.ts'
 import { type Database, type Databases, SERVER_CACHE, type StoredKey } from './redis/session.ts'
+import { Waiters } from './redis/waiters.ts'
 import { checkAddress, type ProtocolServer, type ServerAddress, startServer } from './server/listen.ts'
 import { checkMesh } from './shared/check-mesh.ts'
 
@@ -48,10 +49,12 @@ export async function serveRedis(mesh: Mesh, options: RedisServerOptions): Promi
     at,
     isPassword: password === undefined ? undefined : checkOf(password),
     scripts,
+    waiters: new Waiters(mesh.topic(`${name}:hints`)),
     channels: new Channels(mesh.topic<ChannelMessage>(name), () => mesh.warn('CACHEMESH_SERVER', DROPPED, 'dropped'))
   }
   const server = await startServer(mesh, address, (socket, backlog, admit) => serve(socket, databases, backlog, admit))
   const close = async (): Promise<void> => {
+    databases.waiters.close()
     await server.close()
     await scripts.close()
   }

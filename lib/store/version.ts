@@ -122,6 +122,11 @@ export class MeshClock {
     return this.#clock.wall() + (meshMs - this.now())
   }
 
+  /** The time of this clock in milliseconds since 1970. All members agree on it, whatever their wall clocks say. */
+  sinceUnixEpoch(): number {
+    return EPOCH_MS + this.now()
+  }
+
   /** A stamp above all that this member has made or received. */
   stamp(): number {
     this.#hasVersions = true

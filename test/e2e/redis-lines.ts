@@ -5,7 +5,7 @@ import type { Reply } from './redis-client.ts'
 /** The name of a command and its arguments, each with one character for a byte. */
 export type Line = readonly string[]
 
-const KEYS = ['a', 'b', 'c', 'd', 'key:1', 'key:2', '', '\xff\0', 'hash', 'set', 'set:2', 'zset', 'list']
+const KEYS = ['a', 'b', 'c', 'd', 'key:1', 'key:2', '', '\xff\0', 'hash', 'set', 'set:2', 'zset', 'list', 'stream']
 const NAMES = ['ada', 'bob', 'eve', '', '1', '\xc3\xa4', '\xff\0', '\0a']
 const WHOLE = ['0', '1', '-1', '5', '100', '-20', '4294967296', '9007199254740991', '9223372036854775807']
 const NOT_WHOLE = ['', ' 1', '01', '+1', '1.5', 'abc', '-9223372036854775809', '9223372036854775808', '1e2', '-0']
@@ -48,7 +48,7 @@ const time = (dice: Dice): string[] => {
   ])
 }
 const cursor = (dice: Dice): string[] => {
-  const type = ['TYPE', dice.pick(['string', 'hash', 'set', 'zset', 'list', 'x'])]
+  const type = ['TYPE', dice.pick(['string', 'hash', 'set', 'zset', 'list', 'stream', 'x'])]
   const options = dice.pick([[], ['MATCH', dice.pick(PATTERNS)], ['COUNT', '0'], type, ['QQ', '1']])
   return [dice.pick(['0', '0', '0', 'x']), ...options, 'COUNT', '1000']
 }
@@ -80,6 +80,36 @@ const scoreSets = (dice: Dice): string[] => twoKeys(dice, () => dice.pick(['zset
 const joined = (dice: Dice): string[] => [
   ...(dice.chance(0.2) ? ['weights', dice.pick(['2', '0.5', 'inf', 'x']), '1'] : []),
   ...(dice.chance(0.2) ? ['AGGREGATE', dice.pick(['SUM', 'min', 'MAX', 'x'])] : [])
+]
+const ID_MAX = '18446744073709551615'
+const ODD_IDS = ['0', '0-0', '0-*', 'x', '', '1-', '1-2-3', '-', '+', '(', `3-${ID_MAX}`, `${ID_MAX}0`]
+/** Never `*`, because the two servers read their clocks at different times. */
+const id = (dice: Dice): string => {
+  if (dice.chance(0.1)) return dice.chance(0.05) ? `${ID_MAX}-${ID_MAX}` : dice.pick(ODD_IDS)
+  return `${dice.below(6)}${dice.pick(['', '-0', '-1', '-2', '-3'])}`
+}
+const bound = (dice: Dice, end: string): string => dice.pick([end, end, id(dice), `(${id(dice)}`])
+const counted = (dice: Dice): string[] => (dice.chance(0.3) ? ['count', dice.pick(['1', '2', '0', '-1', 'x'])] : [])
+/** With `~`, Redis keeps as many entries as it likes. So such a cap is one that no stream reaches. */
+const cap = (dice: Dice): string[] => [
+  ...dice.pick([
+    ['MAXLEN', ...some(dice, ['=']), dice.pick(['0', '2', '5', '5', '-1', 'x'])],
+    ['minid', ...some(dice, ['=']), id(dice)],
+    ['MAXLEN', '~', '100000']
+  ]),
+  ...(dice.chance(0.1)
+    ? dice.pick([
+        ['LIMIT', '5'],
+        ['LIMIT', '0'],
+        ['LIMIT', '-1'],
+        ['MINID', '1']
+      ])
+    : [])
+]
+/** A timeout of one millisecond, or a wrong one. */
+const blocking = (type: string) => (dice: Dice) => [
+  ...many(dice, () => [keyWith(dice, type)]),
+  dice.chance(0.9) ? '0.001' : dice.pick(['-1', 'x', ''])
 ]
 const some = (dice: Dice, words: readonly string[]): string[] => words.filter(() => dice.chance(0.2))
 
@@ -247,6 +277,26 @@ const ARGUMENTS: Readonly<Record<string, (dice: Dice) => readonly string[]>> = {
     ...some(dice, ['RANK', 'COUNT', 'maxlen']).flatMap(word => [word, dice.pick(PLACES)])
   ],
 
+  BLPOP: blocking('list'),
+  BRPOP: blocking('list'),
+  BZPOPMIN: blocking('zset'),
+  BZPOPMAX: blocking('zset'),
+
+  XADD: dice => [
+    ...[keyWith(dice, 'stream'), ...some(dice, ['NOMKSTREAM']), ...(dice.chance(0.3) ? cap(dice) : [])],
+    ...[dice.chance(0.6) ? dice.pick(['3-*', '5-*']) : id(dice), ...many(dice, () => [name(dice), name(dice)])]
+  ],
+  XLEN: dice => [keyWith(dice, 'stream')],
+  XRANGE: dice => [keyWith(dice, 'stream'), bound(dice, '-'), bound(dice, '+'), ...counted(dice)],
+  XREVRANGE: dice => [keyWith(dice, 'stream'), bound(dice, '+'), bound(dice, '-'), ...counted(dice)],
+  XREAD: dice => {
+    const keys = many(dice, () => [keyWith(dice, 'stream')])
+    const block = dice.chance(0.2) ? ['BLOCK', dice.pick(['1', '1', '-1', 'x'])] : []
+    return [...counted(dice), ...block, 'STREAMS', ...keys, ...keys.map(() => dice.pick(['0', '$', id(dice)]))]
+  },
+  XTRIM: dice => [keyWith(dice, 'stream'), ...cap(dice)],
+  XDEL: dice => [keyWith(dice, 'stream'), ...many(dice, () => [id(dice)])],
+
   DEL: dice => many(dice, () => [key(dice)]),
   UNLINK: dice => many(dice, () => [key(dice)]),
   EXISTS: dice => many(dice, () => [key(dice)]),
@@ -294,14 +344,14 @@ export function randomLine(dice: Dice): Line {
   if (RARE.has(name) && dice.chance(0.8)) return randomLine(dice)
   const given = [...(ARGUMENTS[name] as (dice: Dice) => readonly string[])(dice)]
   // Sometimes an argument is missing or too much.
-  const luck = /CLIENT|PUBSUB|RAND|SPOP|GEO|^RPUSH$/.test(name) ? 1 : dice.float()
+  const luck = /^B.*POP|CLIENT|PUBSUB|RAND|SPOP|GEO|^RPUSH$/.test(name) ? 1 : dice.float()
   if (luck < 0.02) given.pop()
   else if (luck < 0.04) given.push(whole(dice))
   return [dice.chance(0.1) ? name.toLowerCase() : name, ...given]
 }
 
 /** Other lists may have any order. */
-const IN_ORDER = /^(h?mget|smismember|sort|geo(pos|hash)|l.*|z(?!rand|scan).*)$/i
+const IN_ORDER = /^(h?mget|smismember|sort|geo(pos|hash)|[lx].*|b.*pop.*|z(?!rand|scan).*)$/i
 
 /** Two single replies that differ, from a real Redis and from `serveRedis`. */
 export type Difference = readonly [real: Reply | undefined, own: Reply | undefined]

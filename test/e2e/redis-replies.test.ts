@@ -54,7 +54,8 @@ async function compare(seed: string, count: number, version: string): Promise<vo
 }
 
 async function realServer(path: string): Promise<RedisClient> {
-  const child = spawn(PROGRAM, ['--port', '0', '--unixsocket', path, '--save', ''], { stdio: 'ignore' })
+  // Redis checks the timeouts of blocked clients `hz` times a second.
+  const child = spawn(PROGRAM, ['--port', '0', '--unixsocket', path, '--save', '', '--hz', '500'], { stdio: 'ignore' })
   onTestFinished(async () => {
     child.kill()
     await once(child, 'exit')

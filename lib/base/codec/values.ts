@@ -120,7 +120,7 @@ export function encodeEdited(value: unknown): Uint8Array {
   return withFormat(FORMAT.rich, packr.pack(toPlain(value), RESET_BUFFER_MODE))
 }
 
-/** Edits contain only strings, numbers and Buffers. The result is valid until the next call. */
+/** Edits contain only strings, numbers, Buffers and plain objects of them. The result is valid until the next call. */
 export function encodeEdits(edits: readonly Edit[]): Uint8Array {
   return packr.pack(toPlain(edits), RESET_BUFFER_MODE)
 }

@@ -35,7 +35,7 @@ export class CommandRunner {
     const wallOf = (ms: number): number => Math.round(meshClock.wallOf(ms))
     const live = found && this.#liveValues.take(found)
     const held = found && { bytes: found.bytes, codec: this.#codec, expiresAt: wallOf(freshUntil(found)), live }
-    const terms = { now: wallOf(meshClock.now()), bytesMax, random }
+    const terms = { now: wallOf(meshClock.now()), meshNow: meshClock.sinceUnixEpoch(), bytesMax, random }
     const { reply, refusal, change, live: after, workedBytes } = run(command, given, held, terms)
     queue.worked(workedBytes)
     const replyFor = (effect: MessageOf<'applied'>['effect'], stamp: number) =>

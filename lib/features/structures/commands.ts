@@ -14,6 +14,7 @@ import { bufferOf, type Command, type Held, integerOf, type Outcome, Refusal, ty
 import { countNames, hasName, kindOf, randomParts, removeParts } from './parts.ts'
 import * as sets from './sets.ts'
 import * as sortedSets from './sorted-sets.ts'
+import * as streams from './streams.ts'
 import * as strings from './strings.ts'
 
 /**
@@ -122,7 +123,15 @@ const COMMANDS: Readonly<Record<CommandName, Row>> = {
   LREM: [2, 2, lists.removeItems],
   LTRIM: [2, 2, lists.trim],
   LINSERT: [3, 3, lists.insert],
-  LPOS: [1, MANY, lists.findItem]
+  LPOS: [1, MANY, lists.findItem],
+
+  XADD: [3, MANY, streams.addEntry],
+  XLEN: [0, 0, streams.countEntries],
+  XRANGE: [2, MANY, streams.range(false)],
+  XREVRANGE: [2, MANY, streams.range(true)],
+  XREAD: [1, 3, streams.readAfter],
+  XTRIM: [2, MANY, streams.trim],
+  XDEL: [1, MANY, streams.removeEntries]
 }
 export const COMMAND_NAMES: ReadonlySet<string> = new Set(Object.keys(COMMANDS))
 

@@ -1,5 +1,5 @@
 /**
- * The commands of Redis on one value: hashes, lists, sets, sorted sets, strings and bits.
+ * The commands of Redis on one value: hashes, lists, sets, sorted sets, streams, strings and bits.
  *
  *   apply        ─▶ a request (`requests.ts`) ─▶ the primary runs the command (`command-runner.ts`)
  *   transaction  ─▶ the caller runs the commands on a copy, and writes the result (`transaction.ts`)
@@ -26,7 +26,7 @@ export function structures(modules: Modules): Feature {
     changes: primary.changes,
     queue
   })
-  const caller = { clock, random: random.fork('transactions') }
+  const caller = { clock, meshClock, random: random.fork('transactions') }
   const apply: FeatureCalls['apply'] = async (definition, key, command, args) => {
     const request = applyOf(definition, key, command, args)
     const work = runCall(timeoutMs, undefined, ms => writeClient.run(definition, request, ms))

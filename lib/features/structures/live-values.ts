@@ -1,5 +1,5 @@
 /**
- * The hashes, sets and lists that commands have used last, decoded. A version names the bytes of a record. So a value that
+ * The hashes, sets, lists and streams that commands have used last, decoded. A version names the bytes of a record. So a value that
  * was written in another way meanwhile is not found here.
  */
 
@@ -10,7 +10,8 @@ import type { RecordKey } from '../../store/scan.ts'
 import { countOfParts, kindOf } from './parts.ts'
 import type { LiveValue } from './run.ts'
 
-const BYTES_MAX = 32 * 1024 ** 2
+/** The largest value fits. Otherwise each command would decode and encode all of it. */
+const BYTES_MAX = 48 * 1024 ** 2
 /** About the memory of a decoded value: for itself, for each of its parts, and for each encoded byte. */
 const BYTES_PER = { value: 1_024, part: 64, byte: 3 } as const
 

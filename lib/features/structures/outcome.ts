@@ -12,6 +12,8 @@ export interface Held {
 export interface Terms {
   /** Comparable with `Date.now()`. */
   readonly now: number
+  /** The mesh clock, in milliseconds since 1970. Unlike `now`, it does not go back when another member takes over. */
+  readonly meshNow: number
   readonly bytesMax: number
   readonly random: Pick<Random, 'integer'>
 }

@@ -1,10 +1,11 @@
 /**
- * Hashes, sets, sorted sets and lists as values of Node:
+ * Hashes, sets, sorted sets, lists and streams as values of Node:
  *
  *   hash         a Map from field to value     new Map([['price', Buffer.from('4.50')]])
  *   set          a Set of members              new Set(['ada', 'bob'])
  *   sorted set   a Map from member to score    new Map([['ada', 42]])
  *   list         an array of Buffers           [Buffer.from('first')]
+ *   stream       the same, with a trailer      see `streams.ts`
  *
  * Any other array is a value like an object, because Node stores lists of products as well. Fields and members are strings,
  * so that Node finds them. A command returns edits, and never changes the value itself.
@@ -25,11 +26,19 @@ import {
   wordOf
 } from './outcome.ts'
 
+/** The last item of a stream. */
+export interface StreamTrailer {
+  /** The entry with this id may be gone. */
+  readonly lastStreamId: string
+  readonly entriesBytes: number
+}
+
 interface Structures {
   readonly hash: ReadonlyMap<string, unknown>
   readonly set: ReadonlySet<string>
   readonly zset: ReadonlyMap<string, number>
   readonly list: readonly Uint8Array[]
+  readonly stream: readonly [...Uint8Array[], StreamTrailer]
 }
 /** The types of values, in the words of Redis. */
 export type Kind = keyof Structures | 'string'
@@ -41,19 +50,22 @@ const EMPTY: { readonly [K in keyof Structures]: () => Structures[K] } = {
   hash: () => new Map(),
   set: () => new Set(),
   zset: () => new Map(),
-  list: () => []
+  list: () => [],
+  stream: () => [{ lastStreamId: '0-0', entriesBytes: 0 }]
 }
 /**
  * A value is decoded and sent as a whole, and other keys wait meanwhile. With so many parts, that takes less than a tenth
  * of a second. A field and its value are two parts, and so are a member and its score.
  */
-const PARTS_MAX = 2 ** 16
+export const PARTS_MAX = 2 ** 16
 
-/** The first part decides. A structure without parts does not exist in Redis. */
+/** The first part decides, or the trailer of a stream. No other structure exists without parts in Redis. */
 export function kindOf(value: unknown): Kind {
   if (value instanceof Set) return 'set'
   if (value instanceof Map) return typeof value.values().next().value === 'number' ? 'zset' : 'hash'
-  return Array.isArray(value) && value[0] instanceof Uint8Array ? 'list' : 'string'
+  if (!Array.isArray(value)) return 'string'
+  if (typeof value.at(-1)?.lastStreamId === 'string') return 'stream'
+  return value[0] instanceof Uint8Array ? 'list' : 'string'
 }
 
 /** The parts of a value, which must be of this type. A missing value has none. */

@@ -96,10 +96,10 @@ export function refusedCommand(
   refusal: string
 ): MeshError {
   const details = { cache: name, key: String(key), cause: new Error(refusal) }
-  if (refusal === VALUE_TOO_LARGE)
+  if (refusal.startsWith(VALUE_TOO_LARGE))
     return new MeshError(
       'ERR_MESH_VALUE_TOO_LARGE',
-      `Expected a value of at most ${valueBytesMax} bytes, and ${command} would make a larger one. Nothing was changed. Raise maxValueBytes of cache '${name}', or use several keys.`,
+      `Expected a value of at most ${valueBytesMax} bytes, and ${command} would make a larger one. Nothing was changed. Raise maxValueBytes of cache '${name}', or use several keys.${refusal.slice(VALUE_TOO_LARGE.length)}`,
       details
     )
   return new MeshError(

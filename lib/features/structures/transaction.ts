@@ -22,7 +22,7 @@ interface Transaction<R> {
 }
 
 export async function transact<R>(
-  deps: Pick<Context, 'clock' | 'random'>,
+  deps: Pick<Context, 'clock' | 'meshClock' | 'random'>,
   transaction: Transaction<R>,
   { queue, read, compareAndSet }: KeySteps
 ): Promise<R> {
@@ -43,7 +43,8 @@ export async function transact<R>(
   }
   const fn = async (now: unknown): Promise<unknown> => {
     const before = now as Entry<unknown> | undefined
-    const terms = { bytesMax: definition.valueBytesMax, random: deps.random, now: deps.clock.wall() }
+    const times = { now: deps.clock.wall(), meshNow: deps.meshClock.sinceUnixEpoch() }
+    const terms = { bytesMax: definition.valueBytesMax, random: deps.random, ...times }
     done = await runOnCopy(transaction, before, terms)
     const { held } = done
     if (held === before) return undefined

@@ -20,7 +20,7 @@ import {
   SEVERAL_KEYS,
   Written
 } from './replies.ts'
-import { callOn } from './scripts/evaluate.ts'
+import { transactOn, usesOnly } from './scripts/evaluate.ts'
 import { type Answer, type Request, type Session, type Watched, wordOf } from './session.ts'
 
 /** Such a command stays in the group if it has the key of the command before it. */
@@ -36,7 +36,10 @@ export async function finish(session: Session): Promise<Reply> {
   const { batch, isBatchBroken, watched } = endOf(session, 'EXEC')
   if (isBatchBroken) throw new Refusal('EXECABORT Transaction discarded because of previous errors.')
   if (watched !== undefined) return runIfSame(session, watched, batch)
-  return runEach(session, batch, request => session.execute(request))
+  session.mayBlock = false
+  return runEach(session, batch, request => session.execute(request)).finally(() => {
+    session.mayBlock = true
+  })
 }
 
 /** A command whose reply does not fit in memory has taken effect all the same. */
@@ -110,8 +113,8 @@ export function unwatch(session: Session): Reply {
 function runIfSame(session: Session, watched: Watched, batch: readonly Request[]): Promise<Reply> {
   const { cache } = session
   const { name, version } = watched
-  if (cache !== watched.cache || !batch.every(([, key]) => key?.equals(name))) throw new Refusal(SEVERAL_KEYS)
-  return cache.transaction(keyOf(name), (run, now) =>
-    now === version ? runEach(session, batch, callOn(name, run)) : NO_LIST
+  if (cache !== watched.cache || !batch.every(request => usesOnly(name, request))) throw new Refusal(SEVERAL_KEYS)
+  return transactOn(session, name, session.protocol, (call, _, now) =>
+    now === version ? runEach(session, batch, call) : NO_LIST
   )
 }

@@ -5,6 +5,7 @@
 import { hashOf } from '../server/key-order.ts'
 import type { Use } from '../server/pipeline.ts'
 import { begin, discard, finish, unwatch, watch } from './batches.ts'
+import { popOrWait, readOrWait } from './blocking.ts'
 import { describeChannels, publish, subscribe, unsubscribe } from './channels.ts'
 import { authenticate, client, echo, hello, info, ping, quit, select, time, wait } from './clients.ts'
 import {
@@ -51,6 +52,7 @@ const ONE_KEY: KeyPlaces = [1, 1, 1]
 const ALL_KEYS: KeyPlaces = [1, -1, 1]
 const PAIRS: KeyPlaces = [1, -1, 2]
 const TWO_KEYS: KeyPlaces = [1, 2, 1]
+const BEFORE_TIMEOUT: KeyPlaces = [1, -2, 1]
 
 const SCAN = 'key cursor [MATCH pattern] [COUNT count]'
 const WEIGHTS = '[WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX]'
@@ -60,6 +62,7 @@ const AREA = 'BYRADIUS length unit | BYBOX width height unit'
 const FOUND = '[ASC | DESC] [COUNT count [ANY]]'
 const WITH = '[WITHCOORD] [WITHDIST] [WITHHASH]'
 const RADIUS = `length unit ${FOUND} ${WITH}`
+const CAP = 'MAXLEN | MINID [= | ~] threshold [LIMIT count]'
 const TIME = 'EX seconds | PX ms | EXAT time | PXAT ms'
 
 const reads = (syntax: string, arity: number, run: Run, keys = ONE_KEY): Command => ({ syntax, arity, run, keys })
@@ -67,7 +70,7 @@ const writes = (syntax: string, arity: number, run: Run, keys = ONE_KEY): Comman
   ...reads(syntax, arity, run, keys),
   isWrite: true
 })
-/** A command that computes for long after it has read. Several of them would do that in one turn. */
+/** A command that blocks, or that computes for long after it has read. Several would compute in one turn. */
 const alone = (command: Command): Command => ({ ...command, isAlone: true })
 /** A command about no single key. It waits for all before it. */
 const plain = (syntax: string, arity: number, run: Run): Command => ({ syntax, arity, run })
@@ -158,6 +161,8 @@ export const COMMANDS: ReadonlyMap<string, Command> = new Map(
     ZREMRANGEBYLEX: writes('key low high', 4, strings.change),
     ZPOPMIN: writes('key [count]', -2, strings.change),
     ZPOPMAX: writes('key [count]', -2, strings.change),
+    BZPOPMIN: alone(writes('key … seconds', -3, popOrWait, BEFORE_TIMEOUT)),
+    BZPOPMAX: alone(writes('key … seconds', -3, popOrWait, BEFORE_TIMEOUT)),
     ZRANDMEMBER: reads('key [count [WITHSCORES]]', -2, strings.change),
     ZMPOP: plain('count key … MIN | MAX [COUNT count]', -4, popFirst({ MIN: 'ZPOPMIN', MAX: 'ZPOPMAX' })),
     ZINTER: plain(`count key … ${WEIGHTS} [WITHSCORES]`, -3, combineScores(intersect, 'WEIGHTS', 'AGGREGATE')),
@@ -199,6 +204,8 @@ export const COMMANDS: ReadonlyMap<string, Command> = new Map(
     RPUSHX: writes('key value …', -3, strings.change),
     LPOP: writes('key [count]', -2, popItems),
     RPOP: writes('key [count]', -2, popItems),
+    BLPOP: alone(writes('key … seconds', -3, popOrWait, BEFORE_TIMEOUT)),
+    BRPOP: alone(writes('key … seconds', -3, popOrWait, BEFORE_TIMEOUT)),
     LLEN: reads('key', 2, strings.change),
     LRANGE: reads('key first last', 4, strings.change),
     LINDEX: reads('key place', 3, strings.change),
@@ -210,6 +217,14 @@ export const COMMANDS: ReadonlyMap<string, Command> = new Map(
     RPOPLPUSH: writes('key target', 3, moveItem, TWO_KEYS),
     LINSERT: writes('key BEFORE | AFTER value value', 5, strings.change),
     LPOS: reads('key value [RANK rank] [COUNT count] [MAXLEN length]', -3, strings.change),
+
+    XADD: writes(`key [NOMKSTREAM] [${CAP}] * | id field value …`, -5, strings.change),
+    XLEN: reads('key', 2, strings.change),
+    XRANGE: reads('key first last [COUNT count]', -4, strings.change),
+    XREVRANGE: reads('key last first [COUNT count]', -4, strings.change),
+    XREAD: plain('[COUNT count] [BLOCK ms] STREAMS key … id …', -4, readOrWait),
+    XTRIM: writes(`key ${CAP}`, -4, strings.change),
+    XDEL: writes('key id …', -3, strings.change),
 
     DEL: writes('key …', -2, keyspace.deleteKeys, ALL_KEYS),
     UNLINK: writes('key …', -2, keyspace.deleteKeys, ALL_KEYS),

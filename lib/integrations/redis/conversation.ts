@@ -21,7 +21,9 @@ export function serve(socket: Socket, databases: Databases, backlog: Backlog, ad
   const session: Session = new ClientSession(databases, address, message => connection.push(message))
   const connection = new Connection(socket, new RedisConversation(session, admit), backlog)
   databases.clients.add(session)
+  socket.on('end', () => databases.waiters.dismiss(session))
   socket.on('close', () => {
+    databases.waiters.dismiss(session)
     databases.clients.delete(session)
     databases.channels.update(session, session.channels)
   })
@@ -55,8 +57,13 @@ class RedisConversation implements Conversation<Request, Reply> {
     return this.#session.databases.channels.mayHaveMoreFor(this.#session)
   }
 
+  get isBlocked(): boolean {
+    return this.#session.databases.waiters.isBlocked(this.#session)
+  }
+
   get heldBytes(): number {
-    return this.#requests.heldBytes + this.#session.heldBytes
+    const session = this.#session
+    return this.#requests.heldBytes + session.heldBytes + session.databases.waiters.heldBytesOf(session)
   }
 
   receive(piece: Buffer): void {

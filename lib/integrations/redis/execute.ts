@@ -1,6 +1,7 @@
 /** Runs the commands of one client, and turns errors into replies. */
 import { VALUE_BYTE_WEIGHT } from '../server/backlog.ts'
 import { bytesOfRequest, COMMANDS, type Command, commandNameOf, useOf } from './commands.ts'
+import { filledKeyOf } from './hints.ts'
 import { Refusal, type Reply, refusalOf, SEVERAL_KEYS, Status } from './replies.ts'
 import { OBJECT_BYTES } from './requests.ts'
 import type { Answer, Databases, Request, Session } from './session.ts'
@@ -20,8 +21,9 @@ const LISTENING: ReadonlySet<string> = new Set([
 ])
 /** Commands that change a key by another one. */
 const CHANGES_SEVERAL = /^(MSETNX|SMOVE|LMOVE|RPOPLPUSH)$/
-/** Commands that wait for a value. */
-const WAITS = /^B(LPOP|RPOP|LMPOP|LMOVE|RPOPLPUSH|ZPOPMIN|ZPOPMAX|ZMPOP)$/
+/** The blocking commands that are missing. */
+const WAITS = /^B(LMPOP|LMOVE|RPOPLPUSH|ZMPOP)$/
+const CONSUMER_GROUPS = /^X(GROUP|READGROUP|ACK|PENDING|CLAIM|AUTOCLAIM)$/
 const ONLY_LISTENING = 'only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context'
 const QUEUED = new Status('QUEUED')
 /** The bytes of all commands in a batch. */
@@ -40,6 +42,7 @@ export class ClientSession implements Session {
   isAuthenticated: boolean
   batch: Session['batch']
   isBatchBroken = false
+  mayBlock = true
   watched: Session['watched']
   readonly unconfirmed: Session['unconfirmed'] = new Set()
   isLeaving = false
@@ -69,7 +72,9 @@ export class ClientSession implements Session {
     try {
       const command = this.#checked(name, request)
       if (this.batch !== undefined && !AT_ONCE.has(name)) return this.#queue(this.batch, request)
-      return command.run(this, request, name)
+      const answer = command.run(this, request, name)
+      const filled = filledKeyOf(name, request)
+      return filled === undefined ? answer : Promise.resolve(answer).finally(() => this.databases.waiters.hint(filled))
     } catch (error) {
       return refusalOf(error)
     }
@@ -117,7 +122,9 @@ function commandOf(name: string, request: Request): Command {
 function unknownCommand(word: string, [name, ...given]: Request): Refusal {
   if (CHANGES_SEVERAL.test(word)) return new Refusal(SEVERAL_KEYS)
   if (WAITS.test(word))
-    return new Refusal(`ERR ${word} is not supported, because a cache may lose what clients wait for`)
+    return new Refusal(`ERR ${word} is not supported, because a cache may lose the jobs of a queue. Keep Redis for it.`)
+  if (CONSUMER_GROUPS.test(word))
+    return new Refusal(`ERR ${word} is not supported: streams have no consumer groups. Use XREAD, or keep Redis.`)
   let shown = ''
   for (const argument of given) {
     if (shown.length >= NAME_LENGTH_MAX) break

@@ -41,9 +41,10 @@ export function nameOf(key: StoredKey): Buffer | undefined {
   return key.length === 2 && key[0] === 'bytes' ? Buffer.from(key[1], 'latin1') : undefined
 }
 
-/** True for a hash, a set, a sorted set or a list. Other commands read them. */
+/** True for a hash, a set, a sorted set, a list or a stream. Other commands read them. */
 export function isStructure(value: unknown): boolean {
-  return value instanceof Map || value instanceof Set || (Array.isArray(value) && value[0] instanceof Uint8Array)
+  if (!Array.isArray(value)) return value instanceof Map || value instanceof Set
+  return value[0] instanceof Uint8Array || typeof value.at(-1)?.lastStreamId === 'string'
 }
 
 export function bytesOf(value: unknown): Uint8Array | string {

@@ -3,6 +3,7 @@ import type { Cache, Version } from '../../index.ts'
 import type { Use } from '../server/pipeline.ts'
 import { type Protocol, Refusal, type Reply } from './replies.ts'
 import type { Scripts } from './scripts/scripts.ts'
+import type { Waiters } from './waiters.ts'
 
 /** A key whose name is no string has its bytes in Latin-1. */
 export type StoredKey = string | readonly [kind: 'bytes', latin1: string]
@@ -27,6 +28,7 @@ export interface Databases {
   /** Undefined if the server has no password. */
   readonly isPassword: ((given: Uint8Array) => boolean) | undefined
   readonly scripts: Scripts
+  readonly waiters: Waiters
   readonly channels: {
     publish(channel: Buffer, text: Buffer): number | Promise<number>
     update(client: Session, changed: Iterable<string>): void
@@ -62,6 +64,8 @@ export interface Session {
   batch: Request[] | undefined
   /** A command of the batch was refused, so none of them will run. */
   isBatchBroken: boolean
+  /** False while `EXEC` runs the batch. */
+  mayBlock: boolean
   /** Since `WATCH`. */
   watched: Watched | undefined
   /** The databases that may have lost writes of this client since its last `WAIT`. */

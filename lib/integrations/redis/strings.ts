@@ -50,12 +50,14 @@ export function set(session: Session, request: Request, command: string): Answer
   return session.cache.set(keyOf(name as Buffer), value, options).then(() => OK)
 }
 
-/** The reply of `apply` to a client. A string in it is a status or a score, and a list in a list is a pair. */
+/** The reply of `apply` to a client. A string in it is the id of an entry, a score or a status. */
 export function replyFrom(reply: unknown): Reply {
+  if (typeof reply === 'string' && /^\d+-/.test(reply)) return reply
   if (typeof reply === 'string') return /^-?(\d|inf)/.test(reply) ? new Score(reply) : new Status(reply)
   if (!Array.isArray(reply)) return reply as Reply
   const parts = reply.map(replyFrom)
-  return Array.isArray(reply[0]) ? new Pairs(parts as Reply[][]) : parts
+  // A list in a list is a pair, unless it is the entry of a stream.
+  return Array.isArray(reply[0]) && !Array.isArray(reply[0][1]) ? new Pairs(parts as Reply[][]) : parts
 }
 
 /** Runs a command at the primary of its key, in one step. */

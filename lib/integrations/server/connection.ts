@@ -133,8 +133,10 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     return destroyed && (errored === null || errored instanceof CutOff)
   }
 
+  /** A paused socket would not tell that a blocked client has gone. */
   get #readsAhead(): boolean {
-    return this.#socket.writableNeedDrain && this.#aheadBytes < AHEAD_BYTES_MAX && !this.#conversation.isUnauthenticated
+    const { isBlocked = false, isUnauthenticated } = this.#conversation
+    return (this.#socket.writableNeedDrain || isBlocked) && this.#aheadBytes < AHEAD_BYTES_MAX && !isUnauthenticated
   }
 
   async #serve(): Promise<void> {

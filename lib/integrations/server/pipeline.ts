@@ -37,6 +37,8 @@ export interface Runner<Command, Reply> {
   run(command: Command): Reply | Promise<Reply>
   /** Undefined if the command must run alone. */
   useOf(command: Command): Use | undefined
+  /** The running command waits for another client, perhaps for ever. Such a command runs alone. */
+  readonly isBlocked?: boolean
   refusalOf(error: unknown): Reply
   /** The memory that a reply takes while it waits. */
   bytesIn(reply: Reply): number
@@ -181,9 +183,11 @@ export class Pipeline<Command, Reply> {
 
   #await(step: Step<Command, Reply>, answer: Promise<Reply>): void {
     step.state = 'running'
-    if (this.#running++ === 0) runningClients++
+    // Idle workers must not shrink the shares of other clients.
+    const isCounted = this.#runner.isBlocked !== true
+    if (isCounted && this.#running++ === 0) runningClients++
     const onReply = (reply: Reply): void => {
-      if (--this.#running === 0) runningClients--
+      if (isCounted && --this.#running === 0) runningClients--
       this.#end(step, reply)
       this.advance()
     }

@@ -170,7 +170,7 @@ function values(): Sample[] {
     ['set', new Set([1, 'a'])],
     ['floats', Float64Array.of(0.5)]
   ])
-  const terms = { now: 1e12, bytesMax: 1e6, random: { float: () => 0.5, integer: () => 0 } as never }
+  const terms = { now: 1e12, meshNow: 1e12, bytesMax: 1e6, random: { float: () => 0.5, integer: () => 0 } as never }
   const made = (name: string, ...given: string[]): Sample => {
     const { change } = run(
       name,

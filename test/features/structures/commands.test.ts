@@ -4,7 +4,7 @@ import { run } from '../../../lib/features/structures/run.ts'
 
 const NOW = 1_000_000
 /** A random choice always picks the last part. */
-const TERMS = { now: NOW, bytesMax: 100, random: { integer: (below: number) => below - 1 } }
+const TERMS = { now: NOW, meshNow: NOW, bytesMax: 100, random: { integer: (below: number) => below - 1 } }
 
 interface Before {
   readonly value: unknown

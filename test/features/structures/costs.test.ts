@@ -6,7 +6,7 @@ import { keyOf, products, times, withProducts } from '../../support/scenario.ts'
 import { bytesSentBy } from '../../support/traffic.ts'
 
 const SIZE = 1_000
-const TERMS = { now: 0, bytesMax: 1e6, random: { integer: () => 0 } }
+const TERMS = { now: 0, meshNow: 0, bytesMax: 1e6, random: { integer: () => 0 } }
 
 afterEach(() => {
   vi.restoreAllMocks()

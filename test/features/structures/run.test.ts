@@ -39,7 +39,7 @@ it('keeps the bytes equal to the value', { tags: ['long'] }, () => {
     const command = dice.pick(Object.keys(COMMANDS))
     if (command === 'DEL' && dice.chance(0.98)) continue
     const given = (COMMANDS[command] as (dice: Dice) => readonly string[])(dice).map(word => Buffer.from(word))
-    const terms = { now: 0, bytesMax: 1e6, random: { integer: () => 0 } }
+    const terms = { now: 0, meshNow: 0, bytesMax: 1e6, random: { integer: () => 0 } }
     const expiresAt = Number.POSITIVE_INFINITY
     const before = bytes && Buffer.from(bytes)
     const result = run(command, given, bytes && { bytes, codec: defaultCodec, expiresAt, live }, terms)
@@ -78,7 +78,7 @@ it.each([
   [null]
 ])('answers or refuses all commands on %j, which only Node can store', value => {
   const bytes = defaultCodec.encode(value, { cache: '', key: '' })
-  const terms = { now: 0, bytesMax: 1e6, random: { integer: () => 0 } }
+  const terms = { now: 0, meshNow: 0, bytesMax: 1e6, random: { integer: () => 0 } }
   for (const name of COMMAND_NAMES)
     for (const words of [[], ['0'], ['0', '1'], ['a', '1'], ['0', '1', 'WITHSCORES'], ['AFTER', 'b', 'a']]) {
       const given = words.map(word => Buffer.from(word))
@@ -91,7 +91,7 @@ it.each([
   ['HRANDFIELD', ['-20', 'WITHVALUES'], new Map([['a', 'x'.repeat(2 ** 20)]])],
   ['HMGET', Array(20).fill('a'), new Map([['a', Buffer.alloc(2 ** 20)]])]
 ])('refuses to repeat a large part in the reply of %s', (name, words, value) => {
-  const terms = { now: 0, bytesMax: 1e6, random: { integer: () => 0 } }
+  const terms = { now: 0, meshNow: 0, bytesMax: 1e6, random: { integer: () => 0 } }
   const given = words.map(word => Buffer.from(word))
   expect(() => step(name, given, { value, expiresAt: 1, tags: [] }, terms, 0)).toThrow(/^ERR the reply has more than/)
 })
@@ -107,7 +107,7 @@ it.each([
   expect([1, count].map(i => values.take(placeOf(i)) === live)).toEqual([false, true])
 })
 
-const TERMS = { now: 0, bytesMax: 1e6, random: { integer: () => 0 } }
+const TERMS = { now: 0, meshNow: 0, bytesMax: 1e6, random: { integer: () => 0 } }
 
 it.each(['RPUSH', 'HSET', 'HINCRBY', 'HINCRBYFLOAT'])('a part of %s holds no memory but its own', command => {
   const { live } = run(command, [Buffer.from('1'), Buffer.from('2')], undefined, TERMS)

@@ -111,7 +111,7 @@ describe('a client', () => {
     expect(await mesh.cache('redis').get('week')).toEqual(week)
     expect(await redis.zinterstore('week', 2, 'monday', 'none')).toBe(0)
     expect(await redis.exists('week')).toBe(0)
-    await expect(redis.blpop('jobs', 1)).rejects.toThrow(/^ERR BLPOP is not supported/)
+    await expect(redis.brpoplpush('jobs', 'active', 1)).rejects.toThrow(/^ERR BRPOPLPUSH is not supported/)
   })
 
   it('may use any bytes as a key and as a value', async () => {

@@ -1,42 +1,66 @@
 /** `EVAL` and its relatives. A script has one key, and its commands take effect together. */
-import type { CommandName, RunCommand } from '../../../index.ts'
+import type { CommandName, RunCommand, Version } from '../../../index.ts'
+import { keysOfBlocking, tryInTransaction } from '../blocking.ts'
 import { time } from '../clients.ts'
+import { filledKeyOf } from '../hints.ts'
 import { keyOf } from '../keys.ts'
-import { OK, Refusal, type Reply, refusalOf, SEVERAL_KEYS } from '../replies.ts'
-import { integerOf, type Request, type Session, wordOf } from '../session.ts'
+import { OK, type Protocol, Refusal, type Reply, refusalOf, SEVERAL_KEYS } from '../replies.ts'
+import { type Answer, integerOf, type Request, type Session, wordOf } from '../session.ts'
 import { replyFrom } from '../strings.ts'
 import type { CallCommand } from './script-thread.ts'
 import { noCommands } from './scripts.ts'
 
 export async function evaluate(session: Session, [command, source, count, ...rest]: Request): Promise<Reply> {
-  const { cache, databases } = session
   const keyCount = integerOf(count)
   if (keyCount < 0) throw new Refusal("ERR Number of keys can't be negative")
   if (keyCount > rest.length) throw new Refusal("ERR Number of keys can't be greater than number of args")
   if (keyCount > 1) throw new Refusal(SEVERAL_KEYS)
-  const { scripts } = databases
+  const { scripts } = session.databases
   const script = wordOf(command) === 'EVAL' ? await scripts.add(source as Buffer) : scripts.find(`${source}`)
   if (script === undefined) throw new Refusal('NOSCRIPT No matching script. Please use EVAL.')
   const [keys, given] = [rest.slice(0, keyCount), rest.slice(keyCount)]
   const [key] = keys
   if (key === undefined) return scripts.run(script, [], given, noCommands)
-  const work = (run: RunCommand): Reply | Promise<Reply> =>
-    script.known === undefined ? scripts.run(script, keys, given, callOn(key, run)) : script.known(run, given)
-  return cache.transaction(keyOf(key), work)
+  // Scripts get replies in the types of RESP 2.
+  return transactOn(session, key, 2, (call, run) =>
+    script.known === undefined ? scripts.run(script, keys, given, call) : script.known(run, given)
+  )
 }
 
-/** Runs commands in a transaction on this key. */
-export function callOn(key: Buffer, run: RunCommand): CallCommand {
-  return ([name, target, ...words]) => {
-    const word = wordOf(name)
-    if (word === 'TIME') return time()
-    if (target?.equals(key) !== true) return new Refusal('ERR a script runs commands on its key alone')
-    try {
-      return replyFrom(run(word === 'UNLINK' ? 'DEL' : (word as CommandName), ...words))
-    } catch (error) {
-      return refusalOf(error)
+/** Runs `work` in a transaction on this key. `call` takes the commands of a client, and `run` those of `apply`. */
+export async function transactOn(
+  { cache, databases }: Session,
+  key: Buffer,
+  protocol: Protocol,
+  work: (call: CallCommand, run: RunCommand, version: Version | undefined) => Answer
+): Promise<Reply> {
+  let mayBeFilled = false
+  const reply = await cache.transaction(keyOf(key), (run, version) => {
+    const call: CallCommand = request => {
+      mayBeFilled ||= filledKeyOf(wordOf(request[0]), request) !== undefined
+      return callOn(key, run, request, protocol)
     }
+    return work(call, run, version)
+  })
+  if (mayBeFilled) databases.waiters.hint(key)
+  return reply
+}
+
+function callOn(key: Buffer, run: RunCommand, request: Request, protocol: Protocol): Reply {
+  const [name, , ...words] = request
+  const word = wordOf(name)
+  if (word === 'TIME') return time()
+  try {
+    if (!usesOnly(key, request)) return new Refusal('ERR a script runs commands on its key alone')
+    if (keysOfBlocking(request) !== undefined) return tryInTransaction(run, key, request, protocol)
+    return replyFrom(run(word === 'UNLINK' ? 'DEL' : (word as CommandName), ...words))
+  } catch (error) {
+    return refusalOf(error)
   }
+}
+
+export function usesOnly(key: Buffer, request: Request): boolean {
+  return (keysOfBlocking(request) ?? [request[1]]).every(name => name?.equals(key))
 }
 
 export async function manageScripts({ databases }: Session, [, action, ...given]: Request): Promise<Reply> {

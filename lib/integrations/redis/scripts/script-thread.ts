@@ -7,7 +7,7 @@
  */
 import { once } from 'node:events'
 import { MessageChannel, type MessagePort, Worker } from 'node:worker_threads'
-import { plain, Refusal, type Reply, Status } from '../replies.ts'
+import { NO_LIST, plain, Refusal, type Reply, Status } from '../replies.ts'
 import type { LuaScript, LuaValue } from './lua.ts'
 import type { ThreadData, ThreadMessage } from './program.ts'
 
@@ -136,6 +136,7 @@ function bufferOf(bytes: Uint8Array): Buffer {
 
 function luaOf(given: Reply): LuaValue {
   const reply = plain(given)
+  if (reply === NO_LIST) return null
   if (reply instanceof Status) return { ok: reply.text }
   if (reply instanceof Refusal) return { err: reply.message }
   if (typeof reply === 'string') return exact(Buffer.from(reply))

@@ -1,0 +1,204 @@
+/**
+ * The blocked clients of a server, and when each of them tries its keys again (`blocking.ts`).
+ *
+ *   a write through any server ─▶ a hint on a topic (`hints.ts`) ─┬─▶ the first client in each line of that key tries
+ *   the poll timer, for lost hints and for writes of Node code ───┘
+ *
+ * Clients that ask the same question of one key form a line. Only the first one tries, and it wakes the next when it
+ * leaves. So they are served in order, and a thousand idle workers cost as much as one.
+ */
+import type { Topic } from '../../index.ts'
+import { VALUE_BYTE_WEIGHT } from '../server/backlog.ts'
+import { Hints, hintOf } from './hints.ts'
+import type { Database, Request } from './session.ts'
+
+const POLL_EVERY_MS = 250
+/** With more lines, each is polled less often. */
+const POLLED_LINES_MAX = 128
+/** Node's timers take no longer delay. It is 24 days, and a longer timeout counts as none. */
+const TIMEOUT_MS_MAX = 2 ** 31 - 1
+/** The memory of an argument beside its bytes, and of its place in a line. */
+const ARGUMENT_BYTES = 512
+
+/** A key that a client waits for. */
+export interface Source {
+  readonly cache: Database
+  readonly name: Buffer
+  /** If one client finds nothing, all with the same question would find nothing. */
+  readonly question: string
+  /** What one client finds is still there for the others. */
+  readonly isShared: boolean
+}
+
+/** A client, for as long as its command runs. */
+export interface Waiter {
+  /** No reply can reach the client. */
+  readonly hasGone: boolean
+  /** Yields all sources at once, and then those that may have changed, until the wait is over. */
+  rounds<S extends Source>(sources: readonly S[]): AsyncIterable<readonly S[]>
+}
+
+/** The place of a client in a line. */
+interface Place {
+  wake(): void
+}
+
+/** Never empty. The oldest place comes first. */
+type Line = Set<Place>
+
+class Lines {
+  /** By the hint of their key, and then by their identity. */
+  readonly #byHint = new Map<number, Map<string, Line>>()
+  /** The line that was polled longest ago comes first. */
+  readonly #all = new Set<Line>()
+  #pollTimer: NodeJS.Timeout | undefined
+
+  /** Returns a function that leaves the line. */
+  join({ cache, name, question, isShared }: Source, place: Place): () => void {
+    const [hint, identity] = [hintOf(name), JSON.stringify([cache.name, name.toString('latin1'), question])]
+    const lines = this.#byHint.get(hint) ?? new Map<string, Line>()
+    const line = lines.get(identity) ?? new Set()
+    this.#byHint.set(hint, lines.set(identity, line.add(place)))
+    this.#all.add(line)
+    this.#pollTimer ??= setTimeout(() => this.#poll(), POLL_EVERY_MS).unref()
+    return () => {
+      const wasFirst = firstOf(line) === place
+      line.delete(place)
+      if (line.size > 0) return wasFirst ? passOn(line, isShared) : undefined
+      this.#all.delete(line)
+      lines.delete(identity)
+      if (lines.size === 0) this.#byHint.delete(hint)
+    }
+  }
+
+  wake(hint: number): void {
+    for (const line of this.#byHint.get(hint)?.values() ?? []) firstOf(line).wake()
+  }
+
+  #poll(): void {
+    for (let left = Math.min(POLLED_LINES_MAX, this.#all.size); left > 0; left--) {
+      const line = firstOf(this.#all)
+      this.#all.delete(line)
+      this.#all.add(line)
+      firstOf(line).wake()
+    }
+    if (this.#all.size > 0) this.#pollTimer?.refresh()
+    else this.#pollTimer = undefined
+  }
+}
+
+function firstOf<T>(items: ReadonlySet<T>): T {
+  return items.values().next().value as T
+}
+
+/** The client that has left may have found something, or may not have acted on its last hint. */
+function passOn(line: Line, isShared: boolean): void {
+  for (const place of isShared ? line : [firstOf(line)]) place.wake()
+}
+
+class Wait implements Waiter {
+  hasGone = false
+  readonly heldBytes: number
+  readonly #lines: Lines
+  #isOver = false
+  #resume = (): void => {}
+
+  constructor(lines: Lines, request: Request) {
+    this.#lines = lines
+    this.heldBytes = request.reduce((sum, { length }) => sum + ARGUMENT_BYTES + length * (1 + VALUE_BYTE_WEIGHT), 0)
+  }
+
+  /** A try that is under way still counts. */
+  end(): void {
+    this.#isOver = true
+    this.#resume()
+  }
+
+  async *rounds<S extends Source>(sources: readonly S[]): AsyncIterable<readonly S[]> {
+    const due = new Set(sources)
+    const placeAt = (source: S): Place => ({
+      wake: () => {
+        due.add(source)
+        this.#resume()
+      }
+    })
+    // The client joins before its first try. Otherwise it would miss the hint of a write right behind that try.
+    const exits = this.#isOver ? [] : sources.map(source => this.#lines.join(source, placeAt(source)))
+    try {
+      do {
+        yield sources.filter(source => due.delete(source))
+        if (due.size === 0 && !this.#isOver) await new Promise<void>(resolve => (this.#resume = resolve))
+      } while (!this.#isOver)
+    } finally {
+      for (const exit of exits) exit()
+    }
+  }
+}
+
+export class Waiters {
+  readonly #lines = new Lines()
+  readonly #hints: Hints
+  /** A blocking command runs alone, so each client has at most one. The server limits its clients. */
+  readonly #waits = new Map<object, Wait>()
+  readonly #gone = new WeakSet<object>()
+  #isClosed = false
+
+  constructor(topic: Topic<readonly number[]>) {
+    this.#hints = new Hints(topic, hint => this.#lines.wake(hint))
+  }
+
+  /** Runs a blocking command. Without a timeout it has one round, like any other command. */
+  async run<R>(
+    client: object,
+    timeoutMs: number | undefined,
+    request: Request,
+    work: (waiter: Waiter) => Promise<R>
+  ): Promise<R> {
+    const wait = new Wait(this.#lines, request)
+    if (timeoutMs === undefined) {
+      wait.end()
+      return work(wait)
+    }
+    wait.hasGone = this.#gone.has(client)
+    if (wait.hasGone || this.#isClosed) wait.end()
+    else this.#hints.listen()
+    const timer = timeoutMs > TIMEOUT_MS_MAX ? undefined : setTimeout(() => wait.end(), timeoutMs).unref()
+    this.#waits.set(client, wait)
+    try {
+      return await work(wait)
+    } finally {
+      this.#waits.delete(client)
+      clearTimeout(timer)
+    }
+  }
+
+  isBlocked(client: object): boolean {
+    return this.#waits.has(client)
+  }
+
+  /** The memory of the command with which the client waits. */
+  heldBytesOf(client: object): number {
+    return this.#waits.get(client)?.heldBytes ?? 0
+  }
+
+  /** Tells all servers that this key may have something new. */
+  hint(name: Buffer): void {
+    this.#hints.send(name)
+  }
+
+  /** The client has closed its side of the connection. This also holds for its commands that have not begun yet. */
+  dismiss(client: object): void {
+    this.#gone.add(client)
+    const wait = this.#waits.get(client)
+    if (wait === undefined) return
+    wait.hasGone = true
+    wait.end()
+  }
+
+  /** All waits end as at their timeout, and no further one begins. */
+  close(): void {
+    this.#isClosed = true
+    this.#hints.stopListening()
+    for (const wait of this.#waits.values()) wait.end()
+  }
+}
