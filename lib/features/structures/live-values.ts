@@ -10,8 +10,9 @@ import type { RecordKey } from '../../store/scan.ts'
 import { countOfParts, kindOf } from './parts.ts'
 import type { LiveValue } from './run.ts'
 
-/** The largest value fits. Otherwise each command would decode and encode all of it. */
-const BYTES_MAX = 48 * 1024 ** 2
+const BYTES_MAX = 32 * 1024 ** 2
+/** No value counts for more. So even the largest one stays, and is not decoded and encoded for each command. */
+const ONE_VALUE_BYTES_MAX = 24 * 1024 ** 2
 /** About the memory of a decoded value: for itself, for each of its parts, and for each encoded byte. */
 const BYTES_PER = { value: 1_024, part: 64, byte: 3 } as const
 
@@ -32,6 +33,6 @@ export class LiveValues {
     if (live === undefined || kindOf(live.value) === 'string') return
     const encodedBytes = key.length + uncompressedLength(bytes)
     const size = BYTES_PER.value + BYTES_PER.part * countOfParts(live.value) + BYTES_PER.byte * encodedBytes
-    this.#values.set(recordName(namespace, key), { live, stamp }, { size })
+    this.#values.set(recordName(namespace, key), { live, stamp }, { size: Math.min(size, ONE_VALUE_BYTES_MAX) })
   }
 }

@@ -12,7 +12,8 @@ const PAIRS = times(30, i => `k${i} ${i}`).join(' ')
 /** Returns a function that connects a client to the server of this member. */
 function serverAt(t: Cluster, member: number, options?: { backupAcks: number }) {
   const cache = mesh(t, member).cache('products', { ...SERVER_CACHE, ...options })
-  const databases = { count: 1, at: () => cache, clients: new Set() } as unknown as Databases
+  const waiters = { hint: () => {} }
+  const databases = { count: 1, at: () => cache, clients: new Set(), waiters } as unknown as Databases
   return () => {
     const session = new ClientSession(databases, 'client', () => {})
     databases.clients.add(session)
