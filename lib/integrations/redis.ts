@@ -11,11 +11,11 @@
  */
 import { createHash, timingSafeEqual } from 'node:crypto'
 import type { CacheOptions, Mesh } from '../index.ts'
+import { Waiters } from './redis/blocking/waiters.ts'
 import { type ChannelMessage, Channels } from './redis/channels.ts'
 import { serve } from './redis/conversation.ts'
 import { Scripts } from './redis/scripts/scripts.ts'
 import { type Database, type Databases, SERVER_CACHE, type StoredKey } from './redis/session.ts'
-import { Waiters } from './redis/waiters.ts'
 import { checkAddress, type ProtocolServer, type ServerAddress, startServer } from './server/listen.ts'
 import { checkMesh } from './shared/check-mesh.ts'
 

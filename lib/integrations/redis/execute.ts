@@ -1,7 +1,7 @@
 /** Runs the commands of one client, and turns errors into replies. */
 import { VALUE_BYTE_WEIGHT } from '../server/backlog.ts'
+import { filledKeyOf } from './blocking/hints.ts'
 import { bytesOfRequest, COMMANDS, type Command, commandNameOf, useOf } from './commands.ts'
-import { filledKeyOf } from './hints.ts'
 import { Refusal, type Reply, refusalOf, SEVERAL_KEYS, Status } from './replies.ts'
 import { OBJECT_BYTES } from './requests.ts'
 import type { Answer, Databases, Request, Session } from './session.ts'

@@ -1,9 +1,9 @@
 /** One client, as commands see it, and the arguments of a command. */
 import type { Cache, Version } from '../../index.ts'
 import type { Use } from '../server/pipeline.ts'
+import type { Waiters } from './blocking/waiters.ts'
 import { type Protocol, Refusal, type Reply } from './replies.ts'
 import type { Scripts } from './scripts/scripts.ts'
-import type { Waiters } from './waiters.ts'
 
 /** A key whose name is no string has its bytes in Latin-1. */
 export type StoredKey = string | readonly [kind: 'bytes', latin1: string]

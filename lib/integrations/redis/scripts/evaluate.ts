@@ -1,8 +1,8 @@
 /** `EVAL` and its relatives. A script has one key, and its commands take effect together. */
 import type { CommandName, RunCommand, Version } from '../../../index.ts'
-import { keysOfBlocking, tryInTransaction } from '../blocking.ts'
+import { filledKeyOf } from '../blocking/hints.ts'
+import { keysOfBlocking, tryInTransaction } from '../blocking/reads-and-pops.ts'
 import { time } from '../clients.ts'
-import { filledKeyOf } from '../hints.ts'
 import { keyOf } from '../keys.ts'
 import { OK, type Protocol, Refusal, type Reply, refusalOf, SEVERAL_KEYS } from '../replies.ts'
 import { type Answer, integerOf, type Request, type Session, wordOf } from '../session.ts'

@@ -3,8 +3,7 @@
  * travels on a topic. It only saves time: a wrong one costs a read, and polling makes up for a lost one (`waiters.ts`).
  */
 import { crc32 } from 'node:zlib'
-import { isMeshError, type Topic } from '../../index.ts'
-import type { Request } from './session.ts'
+import { isMeshError, type Topic } from '../../../index.ts'
 
 /** The first hint leaves at once. Later ones share a message, so a busy writer sends few. */
 const SEND_EVERY_MS = 2
@@ -18,7 +17,7 @@ const FILLED_KEY: ReadonlyMap<string, number> = new Map([
   ...['LMOVE', 'RPOPLPUSH', 'RENAME', 'RENAMENX', 'COPY'].map(command => [command, 2] as const)
 ])
 
-export function filledKeyOf(command: string, request: Request): Buffer | undefined {
+export function filledKeyOf(command: string, request: readonly Buffer[]): Buffer | undefined {
   const place = FILLED_KEY.get(command)
   return place === undefined ? undefined : request[place]
 }

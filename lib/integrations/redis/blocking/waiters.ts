@@ -1,5 +1,5 @@
 /**
- * The blocked clients of a server, and when each of them tries its keys again (`blocking.ts`).
+ * The blocked clients of a server, and when each of them tries its keys again (`reads-and-pops.ts`).
  *
  *   a write through any server ─▶ a hint on a topic (`hints.ts`) ─┬─▶ the first client in each line of that key tries
  *   the poll timer, for lost hints and for writes of Node code ───┘
@@ -7,12 +7,11 @@
  * Clients that ask the same question of one key form a line. Only the first one tries, and it wakes the next when it
  * leaves. So they are served in order, and a thousand idle workers cost as much as one.
  */
-import type { Topic } from '../../index.ts'
-import { VALUE_BYTE_WEIGHT } from '../server/backlog.ts'
+import type { Topic } from '../../../index.ts'
+import { VALUE_BYTE_WEIGHT } from '../../server/backlog.ts'
 import { Hints, hintOf } from './hints.ts'
-import type { Database, Request } from './session.ts'
 
-const POLL_EVERY_MS = 250
+export const POLL_EVERY_MS = 250
 /** With more lines, each is polled less often. */
 const POLLED_LINES_MAX = 128
 /** Node's timers take no longer delay. It is 24 days, and a longer timeout counts as none. */
@@ -22,7 +21,7 @@ const ARGUMENT_BYTES = 512
 
 /** A key that a client waits for. */
 export interface Source {
-  readonly cache: Database
+  readonly cache: { readonly name: string }
   readonly name: Buffer
   /** If one client finds nothing, all with the same question would find nothing. */
   readonly question: string
@@ -103,7 +102,7 @@ class Wait implements Waiter {
   #isOver = false
   #resume = (): void => {}
 
-  constructor(lines: Lines, request: Request) {
+  constructor(lines: Lines, request: readonly Buffer[]) {
     this.#lines = lines
     this.heldBytes = request.reduce((sum, { length }) => sum + ARGUMENT_BYTES + length * (1 + VALUE_BYTE_WEIGHT), 0)
   }
@@ -151,7 +150,7 @@ export class Waiters {
   async run<R>(
     client: object,
     timeoutMs: number | undefined,
-    request: Request,
+    request: readonly Buffer[],
     work: (waiter: Waiter) => Promise<R>
   ): Promise<R> {
     const wait = new Wait(this.#lines, request)

@@ -6,11 +6,11 @@
  *        ▲                │ no
  *        └─── woken ── wait ── timeout, client gone, or server closing ─▶ null
  */
-import type { CommandName, RunCommand, StreamEntry } from '../../index.ts'
-import { keyOf, VALUES_BYTES_MAX } from './keys.ts'
-import { bytesIn, NO_LIST, type Protocol, Refusal, type Reply } from './replies.ts'
-import { type Database, integerOf, numberOf, type Request, type Session, SYNTAX_ERROR, wordOf } from './session.ts'
-import { replyFrom } from './strings.ts'
+import type { CommandName, RunCommand, StreamEntry } from '../../../index.ts'
+import { keyOf, VALUES_BYTES_MAX } from '../keys.ts'
+import { bytesIn, NO_LIST, type Protocol, Refusal, type Reply } from '../replies.ts'
+import { type Database, integerOf, numberOf, type Request, type Session, SYNTAX_ERROR, wordOf } from '../session.ts'
+import { replyFrom } from '../strings.ts'
 import type { Source, Waiter } from './waiters.ts'
 
 /** The keys of one command are read one after the other. */
@@ -81,6 +81,7 @@ function checkedKeys(names: Request): Request {
 
 /** A stream, and the id of the last entry that the client knows. */
 interface Cursor extends Source {
+  readonly cache: Database
   readonly id: Buffer | string
 }
 
