@@ -61,6 +61,18 @@ describe('a script', () => {
     expect(await run('return 1')).toBe(1)
   })
 
+  it('uses streams, and does not block', async () => {
+    const script = `
+    local popped = redis.call('BLPOP', KEYS[1], 0)
+    local id = redis.call('XADD', KEYS[1], '7-*', 'a', 'b')
+    local entries = redis.call('XRANGE', KEYS[1], '-', '+')
+    return {tostring(popped), id, entries, redis.call('XREAD', 'BLOCK', 0, 'STREAMS', KEYS[1], 0)}`
+    const entries = [['7-0', ['a', 'b']]]
+    expect(await redis.eval(script, 1, 'stream')).toEqual(['false', '7-0', entries, [['stream', entries]]])
+    const ofOtherKey = redis.eval("return redis.call('BLPOP', KEYS[1], 'other', 0)", 1, 'stream')
+    await expect(ofOtherKey).rejects.toThrow(/its key alone/)
+  })
+
   it('may return a table that contains itself', async () => {
     expect(JSON.stringify(await run('local t = {} t[1] = t return t'))).toMatch(/^\[{8}/)
   })

@@ -66,7 +66,7 @@ it.each([
   ['BRPOP none key 0', 'RPOP', 'RPUSH key a b', ['key', 'b']],
   ['BZPOPMIN none key 0', 'ZPOPMIN', 'ZADD key 1 a 2 b', ['key', 'a', '1']],
   ['BZPOPMAX none key 0', 'ZPOPMAX', 'ZADD key 1 a 2 b', ['key', 'b', '2']],
-  ['XREAD BLOCK 0 STREAMS none key 0 0', 'XREAD', 'XADD key 5 a b', [['key', [['5-0', ['a', 'b']]]]]]
+  ['xread BLOCK 0 STREAMS none key 0 0', 'XREAD', 'XADD key 5 a b', [['key', [['5-0', ['a', 'b']]]]]]
 ])('a write through another server wakes %s', async (waiting, tried, write, expected) => {
   const send = (redis: Redis, line: string) => redis.call(...(line.split(' ') as [string]))
   const reply = send(client(), waiting)
@@ -75,10 +75,11 @@ it.each([
   expect(await reply).toEqual(expected)
 })
 
-it('a write in a script wakes a client', { tags: ['long'] }, async () => {
+it('a write in a transaction wakes a client', async () => {
   const reply = client().blpop('jobs', 0)
   await untilApplied('LPOP')
-  await writer.eval("return redis.call('RPUSH', KEYS[1], 'a')", 1, 'jobs')
+  await writer.watch('jobs')
+  await writer.multi().rpush('jobs', 'a').exec()
   expect(await reply).toEqual(['jobs', 'a'])
 })
 
@@ -160,18 +161,6 @@ it.each([false, true])('nothing blocks inside MULTI (with WATCH: %s)', async isW
   await untilApplied('LPOP', isWatched ? 1 : 2)
   await writer.rpush('later', 'b')
   expect(await reply).toEqual(['later', 'b'])
-})
-
-it('a script uses streams, and does not block', { tags: ['long'] }, async () => {
-  const script = `
-    local popped = redis.call('BLPOP', KEYS[1], 0)
-    local id = redis.call('XADD', KEYS[1], '7-*', 'a', 'b')
-    local entries = redis.call('XRANGE', KEYS[1], '-', '+')
-    return {tostring(popped), id, entries, redis.call('XREAD', 'BLOCK', 0, 'STREAMS', KEYS[1], 0)}`
-  const entries = [['7-0', ['a', 'b']]]
-  expect(await writer.eval(script, 1, 'key')).toEqual(['false', '7-0', entries, [['key', entries]]])
-  const ofOtherKey = writer.eval("return redis.call('BLPOP', KEYS[1], 'other', 0)", 1, 'key')
-  await expect(ofOtherKey).rejects.toThrow(/its key alone/)
 })
 
 it('refuses consumer groups, and too many keys', async () => {
