@@ -50,6 +50,8 @@ export async function serveRedis(mesh: Mesh, options: RedisServerOptions): Promi
     isPassword: password === undefined ? undefined : checkOf(password),
     scripts,
     waiters: new Waiters(mesh.topic(`${name}:hints`)),
+    warnOfRefusal: reason =>
+      mesh.warn('CACHEMESH_REDIS_REFUSED', `The Redis server has refused a command: ${reason}`, reason),
     channels: new Channels(mesh.topic<ChannelMessage>(name), () => mesh.warn('CACHEMESH_SERVER', DROPPED, 'dropped'))
   }
   const server = await startServer(mesh, address, (socket, backlog, admit) => serve(socket, databases, backlog, admit))

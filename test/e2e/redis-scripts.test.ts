@@ -163,6 +163,18 @@ describe('a script', () => {
     expect(await runProgram(process.execPath, ['script-program.js'], { cwd })).toEqual({ code: 0, output: '[1,2,3]\n' })
   })
 
+  it.each([
+    ["redis.pcall('get', 'other')", 'a script runs commands on its key alone'],
+    ["redis.pcall('dump', KEYS[1])", 'the command DUMP is not supported in a script or after WATCH'],
+    ['return cjson.encode({})', 'scripts cannot use cjson'],
+    ['return redis.sha1hex(KEYS[1])', 'scripts cannot use sha1hex']
+  ])('is logged if it needs what only Redis has: %s', async (script, reason) => {
+    await Promise.allSettled([runOn('logged', script), runOn('logged', 'return mistake.field')])
+    const warnings = await member?.ask('warnings')
+    expect(warnings).toContainEqual(expect.stringContaining(reason))
+    expect(warnings).not.toContainEqual(expect.stringContaining('mistake'))
+  })
+
   it('is text, and no compiled program', async () => {
     const compiled = await redis.callBuffer('EVAL', 'return string.dump(function() return 1 end)', 0)
     await expect(redis.call('EVAL', compiled as Buffer, 0)).rejects.toThrow(/attempt to load a binary chunk/)

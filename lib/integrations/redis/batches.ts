@@ -17,7 +17,7 @@ import {
   Refusal,
   type Reply,
   refusalOf,
-  SEVERAL_KEYS,
+  severalKeys,
   Written
 } from './replies.ts'
 import { transactOn, usesOnly } from './scripts/evaluate.ts'
@@ -55,7 +55,7 @@ async function runEach(session: Session, batch: readonly Request[], run: (reques
     },
     inGroups(batch),
     whole => {
-      const reply = limited(whole, bytes)
+      const reply = session.reported(limited(whole, bytes))
       replies.push(new Written(reply, session.protocol))
       bytes += bytesIn(reply)
     }
@@ -97,7 +97,7 @@ function endOf(session: Session, command: string) {
 export async function watch(session: Session, [, ...names]: Request): Promise<Reply> {
   if (session.batch !== undefined) throw new Refusal('ERR WATCH inside MULTI is not allowed')
   const name = session.watched?.name ?? (names[0] as Buffer)
-  if (!names.every(other => other.equals(name))) throw new Refusal(SEVERAL_KEYS)
+  if (!names.every(other => other.equals(name))) throw severalKeys('WATCH')
   if (session.watched !== undefined) return OK
   const unread = { cache: session.cache, name: Buffer.from(name), version: null }
   session.watched = unread
@@ -113,7 +113,7 @@ export function unwatch(session: Session): Reply {
 function runIfSame(session: Session, watched: Watched, batch: readonly Request[]): Promise<Reply> {
   const { cache } = session
   const { name, version } = watched
-  if (cache !== watched.cache || !batch.every(request => usesOnly(name, request))) throw new Refusal(SEVERAL_KEYS)
+  if (cache !== watched.cache || !batch.every(request => usesOnly(name, request))) throw severalKeys('WATCH')
   return transactOn(session, name, session.protocol, (call, _, now) =>
     now === version ? runEach(session, batch, call) : NO_LIST
   )

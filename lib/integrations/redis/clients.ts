@@ -1,6 +1,6 @@
 /** Commands about the connection and the server. Libraries send most of them by themselves. */
 import { type BackupsError, isMeshError } from '../../index.ts'
-import { OK, type Protocol, Refusal, type Reply, Status } from './replies.ts'
+import { loggable, OK, type Protocol, Refusal, type Reply, Status, Unsupported } from './replies.ts'
 import { type Database, integerOf, type Request, type Session, SYNTAX_ERROR, wordOf } from './session.ts'
 
 /** The release of Redis whose replies this server emulates. Libraries choose their commands by it. */
@@ -10,6 +10,8 @@ const NO_PASSWORD =
 const WRONG_PASSWORD = 'WRONGPASS invalid username-password pair or user is disabled.'
 const HELLO_FIRST =
   'NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time'
+/** Libraries try these subcommands of `CLIENT` on each connection. Redis 7.0 refuses them too. */
+const IN_HANDSHAKES: ReadonlySet<string> = new Set(['SETINFO', 'MAINT_NOTIFICATIONS'])
 
 export function ping({ protocol, channels, patterns }: Session, [, text, ...more]: Request): Reply {
   if (more.length > 0) throw new Refusal("ERR wrong number of arguments for 'ping' command")
@@ -79,8 +81,14 @@ export function client(session: Session, [, action, ...more]: Request): Reply {
       session.name = checkedName(more[0] as Buffer)
       return OK
     default:
-      throw new Refusal(`ERR unknown subcommand '${action}'. Try CLIENT HELP.`)
+      throw unknownSubcommand(action)
   }
+}
+
+function unknownSubcommand(action: Buffer | undefined): Refusal {
+  const [word, message] = [wordOf(action), `ERR unknown subcommand '${action}'. Try CLIENT HELP.`]
+  if (IN_HANDSHAKES.has(word)) return new Refusal(message)
+  return new Unsupported(message, `the command CLIENT ${loggable(word)} is not supported`)
 }
 
 /** `CLIENT LIST`, perhaps with `ID` and some ids. */

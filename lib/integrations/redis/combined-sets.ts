@@ -5,7 +5,7 @@
 import type { RunCommand } from '../../index.ts'
 import { Turns } from '../server/turns.ts'
 import { keyOf, VALUES_BYTES_MAX } from './keys.ts'
-import { Pairs, Refusal, type Reply, Score } from './replies.ts'
+import { Pairs, Refusal, type Reply, Score, Unsupported } from './replies.ts'
 import {
   countAtLeast,
   integerOf,
@@ -168,7 +168,7 @@ async function readAll(
     const scores = await cache.transaction(keyOf(name), scoresOf)
     members += scores.length
     for (const [member] of scores) bytes += member.length
-    if (members > MEMBERS_MAX || bytes > BYTES_MAX) throw new Refusal(TOO_LARGE)
+    if (members > MEMBERS_MAX || bytes > BYTES_MAX) throw new Unsupported(TOO_LARGE)
     sets.push(new Map(scores.map(([member, score]) => [member.toString('latin1'), score])))
     if (turns.isOver) await turns.next()
   }

@@ -1,6 +1,6 @@
 /** `LCS`: the longest string whose bytes are in two values in the same order, perhaps with gaps. */
 import { bytesOf, isStructure, valuesOf } from './keys.ts'
-import { Refusal, type Reply } from './replies.ts'
+import { Refusal, type Reply, Unsupported } from './replies.ts'
 import { integerOf, optionsIn, type Request, type Session } from './session.ts'
 
 /** Each byte of one value is compared with each of the other one. More of them would block the process. */
@@ -39,7 +39,7 @@ export async function findCommonText({ cache }: Session, [, ...given]: Request):
 
 /** The parts of the common string, from the last one to the first. */
 function matchesOf(a: Buffer, b: Buffer): Match[] {
-  if (a.length * b.length > PAIRS_MAX) throw new Refusal('ERR the values are too long for LCS')
+  if (a.length * b.length > PAIRS_MAX) throw new Unsupported('ERR the values are too long for LCS')
   const width = b.length + 1
   /** The length for the first `i` bytes of `a` and the first `j` of `b`. */
   const lengths = new Uint32Array((a.length + 1) * width)

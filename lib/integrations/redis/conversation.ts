@@ -93,6 +93,6 @@ class RedisConversation implements Conversation<Request, Reply> {
   write(reply: Reply, output: Output): void {
     if (reply instanceof Uint8Array && reply.length >= PIECE_BYTES)
       for (const part of [`$${reply.length}\r\n`, reply, '\r\n']) output.write(part)
-    else output.write(wireOf(limited(reply), this.#session.protocol))
+    else output.write(wireOf(this.#session.reported(limited(reply)), this.#session.protocol))
   }
 }

@@ -2,7 +2,7 @@
 import { VALUE_BYTE_WEIGHT } from '../server/backlog.ts'
 import { filledKeyOf } from './blocking/hints.ts'
 import { bytesOfRequest, COMMANDS, type Command, commandNameOf, useOf } from './commands.ts'
-import { Refusal, type Reply, refusalOf, SEVERAL_KEYS, Status } from './replies.ts'
+import { loggable, Refusal, type Reply, refusalOf, Status, severalKeys, Unsupported } from './replies.ts'
 import { OBJECT_BYTES } from './requests.ts'
 import type { Answer, Databases, Request, Session } from './session.ts'
 
@@ -80,6 +80,11 @@ export class ClientSession implements Session {
     }
   }
 
+  reported(reply: Reply): Reply {
+    if (reply instanceof Unsupported && this.isAuthenticated) this.databases.warnOfRefusal(reply.reason)
+    return reply
+  }
+
   #checked(name: string, request: Request): Command {
     // A web page can make a browser talk to this machine. The words of HTTP close the connection.
     if (name === 'POST' || name === 'HOST:') this.isLeaving = true
@@ -103,7 +108,7 @@ export class ClientSession implements Session {
     this.#batchBytes += bytesOfRequest(request)
     if (this.#batchBytes > BATCH_BYTES_MAX) {
       this.isBatchBroken = true
-      throw new Refusal(`ERR a batch may have ${BATCH_BYTES_MAX} bytes, and this one has more. Write several.`)
+      throw new Unsupported(`ERR a batch may have ${BATCH_BYTES_MAX} bytes, and this one has more. Write several.`)
     }
     batch.push(request.map(argument => Buffer.from(argument)))
     this.#batchObjects += 1 + request.length
@@ -120,17 +125,20 @@ function commandOf(name: string, request: Request): Command {
 }
 
 function unknownCommand(word: string, [name, ...given]: Request): Refusal {
-  if (CHANGES_SEVERAL.test(word)) return new Refusal(SEVERAL_KEYS)
+  if (CHANGES_SEVERAL.test(word)) return severalKeys(word)
   if (WAITS.test(word))
-    return new Refusal(`ERR ${word} is not supported, because a cache may lose the jobs of a queue. Keep Redis for it.`)
+    return new Unsupported(
+      `ERR ${word} is not supported, because a cache may lose the jobs of a queue. Keep Redis for it.`
+    )
   if (CONSUMER_GROUPS.test(word))
-    return new Refusal(`ERR ${word} is not supported: streams have no consumer groups. Use XREAD, or keep Redis.`)
+    return new Unsupported(`ERR ${word} is not supported: streams have no consumer groups. Use XREAD, or keep Redis.`)
   let shown = ''
   for (const argument of given) {
     if (shown.length >= NAME_LENGTH_MAX) break
     shown += `'${argument.toString('utf8', 0, NAME_LENGTH_MAX - shown.length)}' `
   }
-  return new Refusal(
-    `ERR unknown command '${name?.toString('utf8', 0, NAME_LENGTH_MAX)}', with args beginning with: ${shown}`
+  return new Unsupported(
+    `ERR unknown command '${name?.toString('utf8', 0, NAME_LENGTH_MAX)}', with args beginning with: ${shown}`,
+    `the command ${loggable(word)} is not supported`
   )
 }

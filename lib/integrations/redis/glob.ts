@@ -6,13 +6,14 @@
  *
  *   a*b?   "a" ─▶ place 1, which stays because of the star ─▶ "b" ─▶ also place 2 ─▶ "c" ─▶ also place 3: a match
  */
-import { Refusal } from './replies.ts'
+import { Unsupported } from './replies.ts'
 
 /** The bytes that a place of the pattern allows. */
 type Place = (byte: number) => boolean
 
 /** A longer pattern, or a longer name of a channel, would take too long to compare with many others. */
 const NAME_BYTES_MAX = 1_024
+const TOO_LONG = `a pattern or channel may have ${NAME_BYTES_MAX} bytes`
 /** Steps for one string, which take about 50 ms. */
 const STEPS_MAX = 2 ** 25
 const WORD_BITS = 32
@@ -35,14 +36,13 @@ export function matcherOf(pattern: Uint8Array): (text: Uint8Array) => boolean {
   // The function must not keep `places`, which may take a thousand times the bytes of the pattern.
   const end = places.length
   return text => {
-    if (text.length * words > STEPS_MAX) throw new Refusal('ERR the pattern is too long for a name of this length')
+    if (text.length * words > STEPS_MAX) throw new Unsupported('ERR the pattern is too long for a name of this length')
     return matches(text, allowing, staying, end)
   }
 }
 
 export function checkName({ length }: Uint8Array): void {
-  if (length > NAME_BYTES_MAX)
-    throw new Refusal(`ERR a pattern or channel may have ${NAME_BYTES_MAX} bytes, and this one has ${length}`)
+  if (length > NAME_BYTES_MAX) throw new Unsupported(`ERR ${TOO_LONG}, and this one has ${length}`, TOO_LONG)
 }
 
 /** A bit of `reached` says that the places before it have matched. */

@@ -7,7 +7,7 @@
 import { isUtf8 } from 'node:buffer'
 import { isMeshError } from '../../index.ts'
 import { largeReads } from './large-reads.ts'
-import { Refusal } from './replies.ts'
+import { Refusal, Unsupported } from './replies.ts'
 import type { Database, StoredKey } from './session.ts'
 
 export function keyOf(name: Buffer): StoredKey {
@@ -30,7 +30,7 @@ function unlessTooLarge(error: unknown): undefined {
 }
 
 export function tooLarge(): Refusal {
-  return new Refusal(
+  return new Unsupported(
     `ERR these values have more than ${VALUES_BYTES_MAX} bytes together, or too many items. Ask for fewer keys.`
   )
 }

@@ -4,7 +4,7 @@ import { runAll } from '../server/pipeline.ts'
 import { chosenFrom, inPieces, Turns } from '../server/turns.ts'
 import { matcherOf } from './glob.ts'
 import { keyOf, nameOf } from './keys.ts'
-import { bytesIn, OK, Refusal, type Reply, refusalOf } from './replies.ts'
+import { bytesIn, OK, Refusal, type Reply, refusalOf, Unsupported } from './replies.ts'
 import { integerOf, optionsIn, type Request, type Session, SYNTAX_ERROR, wordOf } from './session.ts'
 
 /** The keys in a reply to `KEYS`. */
@@ -30,7 +30,7 @@ export async function listKeys({ cache }: Session, [, pattern]: Request): Promis
   for await (const key of cache.keys()) {
     const name = nameOf(key)
     if (name !== undefined && isWanted(name)) names.push(name)
-    if (names.length > NAMES_MAX) throw new Refusal(`ERR more than ${NAMES_MAX} keys match. Use SCAN.`)
+    if (names.length > NAMES_MAX) throw new Unsupported(`ERR more than ${NAMES_MAX} keys match. Use SCAN.`)
     if (turns.isOver) await turns.next()
   }
   return names

@@ -5,7 +5,7 @@
  * needs more waits in a line, and begins again.
  */
 import { setImmediate as nextTurn } from 'node:timers/promises'
-import { Refusal } from './replies.ts'
+import { Unsupported } from './replies.ts'
 
 /** A new read may take these bytes, divided by the number of running reads. */
 const SHARED_BYTES = 128 * 1024 ** 2
@@ -41,7 +41,7 @@ class LargeReads {
     return new Promise((resolve, reject) => {
       const timer = setTimeout(() => {
         this.#line.delete(begin)
-        reject(new Refusal('TRYAGAIN too many large reads are waiting at this server. Ask for fewer keys.'))
+        reject(new Unsupported('TRYAGAIN too many large reads are waiting at this server. Ask for fewer keys.'))
       }, WAIT_MS_MAX).unref()
       const begin = (): void => {
         this.#line.delete(begin)

@@ -64,6 +64,27 @@ export class Written {
 /** An error in the words of Redis. Libraries look at the first word. */
 export class Refusal extends Error {}
 
+/**
+ * A refusal of something that Redis would do. Many libraries hide such an error or retry for ever, so the server logs
+ * its reason. The reason contains no key and no value, and is the same each time.
+ */
+export class Unsupported extends Refusal {
+  readonly reason: string
+
+  constructor(message: string, reason = message.replace(/^[A-Z]+ /, '')) {
+    super(message)
+    this.reason = reason
+  }
+}
+
+/** A word of a client for the log. Anything that does not look like the name of a command may be data. */
+export function loggable(word: string): string {
+  return /^[A-Z][A-Z._-]{0,31}$/.test(word) ? word : '(unreadable)'
+}
+
+/** The refusals of `apply` for limits that are lower than those of Redis. */
+const LIMIT_OF_APPLY = /^ERR (the value would be too large|string exceeds|a value may have|the reply has more)/
+
 /** The first word tells libraries whether to try again. */
 export function refusalOf(error: unknown): Refusal {
   if (error instanceof Refusal) return error
@@ -72,13 +93,19 @@ export function refusalOf(error: unknown): Refusal {
     return new Refusal('ERR internal error. The server log says more.')
   }
   // The cause of a refused command has the words of Redis.
-  if (error.cause instanceof Error && /^[A-Z]+ /.test(error.cause.message)) return new Refusal(error.cause.message)
+  const cause = error.cause instanceof Error ? error.cause.message : ''
+  if (/^[A-Z]+ /.test(cause)) return LIMIT_OF_APPLY.test(cause) ? new Unsupported(cause) : new Refusal(cause)
+  if (error.code === 'ERR_MESH_VALUE_TOO_LARGE') return new Unsupported(`ERR ${error.message}`, 'a value is too large')
   if (error.code === 'ERR_MESH_BACKUPS') return new Refusal(`NOREPLICAS ${error.message}`)
   return new Refusal(`${error.retryable ? 'TRYAGAIN' : 'ERR'} ${error.message}`)
 }
 
-/** The keys of one request belong to several members. */
-export const SEVERAL_KEYS = "CROSSSLOT Keys in request don't hash to the same slot"
+/** The keys may belong to several members. Redis Cluster has the same error code, and there hash tags are the remedy. */
+export function severalKeys(what: string, advice = 'Use one key at a time.'): Unsupported {
+  return new Unsupported(
+    `CROSSSLOT cachemesh does not support ${what} with several keys, even with hash tags. ${advice}`
+  )
+}
 
 export type Reply =
   | Status
@@ -127,7 +154,7 @@ const PART_BYTES = 200
 /** The same reply, or the refusal of one that is too long. `before` are the bytes of others in the same list. */
 export function limited(reply: Reply, before = 0): Reply {
   if (before + bytesIn(reply) <= REPLY_BYTES_MAX) return reply
-  return new Refusal(`ERR the reply has more than ${REPLY_BYTES_MAX} bytes. Ask for fewer keys or parts.`)
+  return new Unsupported(`ERR the reply has more than ${REPLY_BYTES_MAX} bytes. Ask for fewer keys or parts.`)
 }
 
 /** About as many bytes as a client gets. */

@@ -6,7 +6,7 @@
  */
 import { VALUE_BYTE_WEIGHT } from '../server/backlog.ts'
 import { Input } from '../server/input.ts'
-import { Refusal } from './replies.ts'
+import { Refusal, Unsupported } from './replies.ts'
 
 export interface RequestLimits {
   readonly argumentsMax: number
@@ -108,8 +108,8 @@ export class RequestReader {
     if (count < 0 && name === 'multibulk') return 0
     if (count >= 0 && count <= max) return count
     const { argumentsMax, bytesMax, beyond } = this.limits
-    throw broken(
-      `${beyond} ${name} length. A request may have ${argumentsMax} arguments with ${bytesMax} bytes in all. Send several.`
+    throw new Unsupported(
+      `ERR Protocol error: ${beyond} ${name} length. A request may have ${argumentsMax} arguments with ${bytesMax} bytes in all. Send several.`
     )
   }
 }

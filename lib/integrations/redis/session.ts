@@ -29,6 +29,7 @@ export interface Databases {
   readonly isPassword: ((given: Uint8Array) => boolean) | undefined
   readonly scripts: Scripts
   readonly waiters: Waiters
+  warnOfRefusal(reason: string): void
   readonly channels: {
     publish(channel: Buffer, text: Buffer): number | Promise<number>
     update(client: Session, changed: Iterable<string>): void
@@ -83,6 +84,8 @@ export interface Session {
   push(message: Reply): void
   /** Runs a command. It never throws, because an error is a reply too. Only the promise may fail. */
   execute(request: Request): Answer
+  /** Passes a reply on, and logs it if it is `Unsupported`. A client without the password cannot write to the log. */
+  reported(reply: Reply): Reply
   /** Undefined if the command must run alone. */
   useOf(request: Request, group?: string): Use | undefined
 }

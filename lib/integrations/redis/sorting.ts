@@ -2,7 +2,7 @@
 import type { RunCommand } from '../../index.ts'
 import { checkName } from './glob.ts'
 import { bytesOf, isStructure, keyOf, tooLarge, VALUES_BYTES_MAX, valuesOf } from './keys.ts'
-import { bytesIn, Refusal, type Reply } from './replies.ts'
+import { bytesIn, Refusal, type Reply, Unsupported } from './replies.ts'
 import {
   type Database,
   integerOf,
@@ -30,7 +30,7 @@ export async function sort({ cache }: Session, [, name, ...given]: Request, comm
   const from = Math.max(0, offset)
   const chosen = ordered.slice(from, count < 0 ? undefined : from + count)
   const patterns = options.get('GET') ?? [Buffer.from('#')]
-  if (patterns.length * chosen.length > FOUND_MAX) throw new Refusal(`ERR SORT may return ${FOUND_MAX} parts`)
+  if (patterns.length * chosen.length > FOUND_MAX) throw new Unsupported(`ERR SORT may return ${FOUND_MAX} parts`)
   const columns: (readonly (Buffer | null)[])[] = []
   let bytes = 0
   for (const pattern of patterns) {

@@ -4,26 +4,30 @@ import { filledKeyOf } from '../blocking/hints.ts'
 import { keysOfBlocking, tryInTransaction } from '../blocking/reads-and-pops.ts'
 import { time } from '../clients.ts'
 import { keyOf } from '../keys.ts'
-import { OK, type Protocol, Refusal, type Reply, refusalOf, SEVERAL_KEYS } from '../replies.ts'
+import { loggable, OK, type Protocol, Refusal, type Reply, refusalOf, severalKeys, Unsupported } from '../replies.ts'
 import { type Answer, integerOf, type Request, type Session, wordOf } from '../session.ts'
 import { replyFrom } from '../strings.ts'
 import type { CallCommand } from './script-thread.ts'
 import { noCommands } from './scripts.ts'
 
+const NO_QUEUES = 'Job queues such as BullMQ need Redis or a database. Other scripts must use one key at a time.'
+
 export async function evaluate(session: Session, [command, source, count, ...rest]: Request): Promise<Reply> {
   const keyCount = integerOf(count)
   if (keyCount < 0) throw new Refusal("ERR Number of keys can't be negative")
   if (keyCount > rest.length) throw new Refusal("ERR Number of keys can't be greater than number of args")
-  if (keyCount > 1) throw new Refusal(SEVERAL_KEYS)
+  if (keyCount > 1) throw severalKeys('scripts', NO_QUEUES)
   const { scripts } = session.databases
   const script = wordOf(command) === 'EVAL' ? await scripts.add(source as Buffer) : scripts.find(`${source}`)
   if (script === undefined) throw new Refusal('NOSCRIPT No matching script. Please use EVAL.')
   const [keys, given] = [rest.slice(0, keyCount), rest.slice(keyCount)]
   const [key] = keys
-  if (key === undefined) return scripts.run(script, [], given, noCommands)
+  // A script gets a refusal as a value of Lua, and may ignore it.
+  const interpret = (call: CallCommand) => scripts.run(script, keys, given, words => session.reported(call(words)))
+  if (key === undefined) return interpret(noCommands)
   // Scripts get replies in the types of RESP 2.
   return transactOn(session, key, 2, (call, run) =>
-    script.known === undefined ? scripts.run(script, keys, given, call) : script.known(run, given)
+    script.known === undefined ? interpret(call) : script.known(run, given)
   )
 }
 
@@ -51,11 +55,13 @@ function callOn(key: Buffer, run: RunCommand, request: Request, protocol: Protoc
   const word = wordOf(name)
   if (word === 'TIME') return time()
   try {
-    if (!usesOnly(key, request)) return new Refusal('ERR a script runs commands on its key alone')
+    if (!usesOnly(key, request)) return new Unsupported('ERR a script runs commands on its key alone')
     if (keysOfBlocking(request) !== undefined) return tryInTransaction(run, key, request, protocol)
     return replyFrom(run(word === 'UNLINK' ? 'DEL' : (word as CommandName), ...words))
   } catch (error) {
-    return refusalOf(error)
+    const refusal = refusalOf(error)
+    if (!refusal.message.startsWith('ERR unknown command')) return refusal
+    return new Unsupported(refusal.message, `the command ${loggable(word)} is not supported in a script or after WATCH`)
   }
 }
 

@@ -7,7 +7,7 @@
  */
 import { once } from 'node:events'
 import { MessageChannel, type MessagePort, Worker } from 'node:worker_threads'
-import { NO_LIST, plain, Refusal, type Reply, Status } from '../replies.ts'
+import { NO_LIST, plain, Refusal, type Reply, Status, Unsupported } from '../replies.ts'
 import type { LuaScript, LuaValue } from './lua.ts'
 import type { ThreadData, ThreadMessage } from './program.ts'
 
@@ -20,9 +20,12 @@ const WAITING_MAX = 1_024
 const MEMORY = { maxOldGenerationSizeMb: 32, maxYoungGenerationSizeMb: 8 }
 
 const CLOSED = 'ERR the server has closed'
+const EXITED = 'the thread of the scripts has exited'
 const NO_PROGRAM =
   'ERR scripts need a file of cachemesh that is not there. A bundler has probably left it out. Keep cachemesh out of the bundle (external).'
 const TOO_MUCH_MEMORY = `ERR the script needs more than ${MEMORY.maxOldGenerationSizeMb} MB of memory. It has changed nothing.`
+/** Lua's error for a library or function that scripts have in Redis, and not here. */
+const MISSING_IN_LUA = /a nil value \((?:global|field) '(cjson|cmsgpack|struct|bit|sha1hex|setresp|getn|pow)'\)/
 
 interface Started {
   readonly worker: Worker
@@ -40,7 +43,7 @@ export class ScriptThread {
 
   /** Returns the result of the script. It rejects with a `Refusal` if the script has not come to its end. */
   async run(script: LuaScript, call: CallCommand): Promise<Reply> {
-    if (this.#waiting >= WAITING_MAX) throw new Refusal('TRYAGAIN too many scripts are waiting at this server')
+    if (this.#waiting >= WAITING_MAX) throw new Unsupported('TRYAGAIN too many scripts are waiting at this server')
     this.#waiting++
     const turn = this.#last.then(() => this.#run(script, call))
     // The caller of this turn gets its error. The next turn only waits for its end.
@@ -94,7 +97,7 @@ export class ScriptThread {
     return setInterval(() => {
       ms += CHECK_MS
       if (ms > SCRIPT_MS_MAX)
-        this.#stop(new Refusal(`ERR the script has run for more than ${SCRIPT_MS_MAX} ms. It has changed nothing.`))
+        this.#stop(new Unsupported(`ERR the script has run for more than ${SCRIPT_MS_MAX} ms. It has changed nothing.`))
     }, CHECK_MS)
   }
 }
@@ -120,9 +123,9 @@ async function startWorker(signal: Int32Array): Promise<Started> {
 }
 
 function reasonOf(error: NodeJS.ErrnoException): Refusal {
-  if (error.code === 'ERR_WORKER_OUT_OF_MEMORY') return new Refusal(TOO_MUCH_MEMORY)
-  if (error.code?.endsWith('MODULE_NOT_FOUND') || error.code === 'ERR_INVALID_URL') return new Refusal(NO_PROGRAM)
-  return new Refusal(`ERR the thread of the scripts has exited: ${error.message}`)
+  if (error.code === 'ERR_WORKER_OUT_OF_MEMORY') return new Unsupported(TOO_MUCH_MEMORY)
+  if (error.code?.endsWith('MODULE_NOT_FOUND') || error.code === 'ERR_INVALID_URL') return new Unsupported(NO_PROGRAM)
+  return new Unsupported(`ERR ${EXITED}: ${error.message}`, EXITED)
 }
 
 /** A part of an array would take all of it to the other thread. */
@@ -149,5 +152,10 @@ function replyOf(value: LuaValue): Reply {
   if (typeof value === 'number') return Math.abs(value) < 2 ** 63 ? value : -(2n ** 63n)
   if (value === null || value instanceof Uint8Array) return value
   if ('ok' in value) return new Status(value.ok)
-  return 'err' in value ? new Refusal(value.err) : value.map(replyOf)
+  return 'err' in value ? errorOf(value.err) : value.map(replyOf)
+}
+
+function errorOf(message: string): Refusal {
+  const missing = MISSING_IN_LUA.exec(message)?.[1]
+  return missing === undefined ? new Refusal(message) : new Unsupported(message, `scripts cannot use ${missing}`)
 }

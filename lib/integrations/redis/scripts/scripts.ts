@@ -1,11 +1,12 @@
 /** The scripts that the clients of a server have sent. */
 import { createHash } from 'node:crypto'
-import { Refusal, type Reply } from '../replies.ts'
+import { Refusal, type Reply, Unsupported } from '../replies.ts'
 import { type KnownScript, knownScript } from './known.ts'
 import { type CallCommand, ScriptThread } from './script-thread.ts'
 
 const SCRIPTS_MAX = 500
 const SCRIPT_BYTES_MAX = 64 * 1024
+const TOO_LONG = `a script may have ${SCRIPT_BYTES_MAX} bytes`
 
 interface Script {
   readonly hash: string
@@ -27,7 +28,7 @@ export class Scripts {
   /** Throws a `Refusal` for a script with a wrong syntax. */
   async add(source: Buffer): Promise<Script> {
     if (source.length > SCRIPT_BYTES_MAX)
-      throw new Refusal(`ERR a script may have ${SCRIPT_BYTES_MAX} bytes, and this one has ${source.length}`)
+      throw new Unsupported(`ERR ${TOO_LONG}, and this one has ${source.length}`, TOO_LONG)
     const hash = createHash('sha1').update(source).digest('hex')
     const found = this.#scripts.get(hash)
     if (found !== undefined) return found
@@ -55,4 +56,4 @@ export class Scripts {
   }
 }
 
-export const noCommands: CallCommand = () => new Refusal('ERR a script without keys runs no commands')
+export const noCommands: CallCommand = () => new Unsupported('ERR a script without keys runs no commands')
