@@ -45,6 +45,12 @@ export interface CommandReplies {
   BITCOUNT: number
   /** Returns the place of the first bit that is 1 or 0, or -1. */
   BITPOS: number
+  /** Adds elements to a HyperLogLog, which counts distinct elements in at most 12 KB. Returns 1 if it has changed. */
+  PFADD: number
+  /** Estimates the number of distinct elements, with a standard error of 0.81 %. Other HyperLogLogs, as `GET` returns them, count too. */
+  PFCOUNT: number
+  /** Adds the elements of other HyperLogLogs. The arguments are their values, as `GET` returns them, and not their keys. */
+  PFMERGE: 'OK'
   /** Writes a value, with the options `NX`, `XX`, `GET`, `KEEPTTL`, `EX`, `PX`, `EXAT` and `PXAT`. */
   SET: 'OK' | Buffer | null
   /** Writes a value if there is none. Returns 1 if it was written. */

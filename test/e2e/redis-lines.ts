@@ -26,6 +26,9 @@ const keyWith = (dice: Dice, type: string): string => (dice.chance(0.9) ? type :
 const setKey = (dice: Dice): string => keyWith(dice, dice.pick(['set', 'set:2']))
 /** Scores of other sorted sets are no places. */
 const mapKey = (dice: Dice): string => dice.pick(['map', 'map', 'map', 'numbers', 'none'])
+/** No other command reads these keys, because Redis caches the count in the bytes of a HyperLogLog. */
+const SKETCHES = ['visits:1', 'visits:2', 'visits:3']
+const sketchKey = (dice: Dice): string => dice.pick(SKETCHES)
 const name = (dice: Dice): string => dice.pick(NAMES)
 const score = (dice: Dice): string => dice.pick(dice.chance(0.95) ? SCORES : NOT_SCORES)
 const places = (dice: Dice): string[] => [dice.pick(PLACES), dice.pick(PLACES)]
@@ -154,6 +157,9 @@ const ARGUMENTS: Readonly<Record<string, (dice: Dice) => readonly string[]>> = {
     ...dice.pick([[], [dice.pick(PLACES)], places(dice), [...places(dice), 'BIT'], ['0', '1', 'QQ']])
   ],
   BITOP: dice => [dice.pick(['AND', 'or', 'XOR', 'NOT', 'x']), key(dice), ...many(dice, () => [key(dice)])],
+  PFADD: dice => [sketchKey(dice), ...many(dice, () => [value(dice)])],
+  PFCOUNT: dice => [dice.chance(0.9) ? sketchKey(dice) : key(dice), ...some(dice, SKETCHES)],
+  PFMERGE: dice => [sketchKey(dice), ...some(dice, [...SKETCHES, 'none'])],
   MGET: dice => many(dice, () => [key(dice)]),
   MSET: dice => many(dice, () => [key(dice), value(dice)]),
   HSET: dice => [keyWith(dice, 'hash'), ...many(dice, () => [name(dice), value(dice)])],

@@ -30,9 +30,37 @@ it('serveRedis gives the replies of Redis to 100,000 commands', { tags: ['long']
   await compare('long', 100_000, '2')
 })
 
+it('a HyperLogLog has the counts of Redis at each size, and each server reads that of the other', {
+  tags: ['long']
+}, async ({ skip }) => {
+  skip(!existsSync(PROGRAM), WITHOUT)
+  const [real, own] = await bothServers()
+  const dice = new Dice('hyperloglog')
+  const element = (): string => String.fromCharCode(...Array.from({ length: dice.below(30) }, () => dice.below(256)))
+  for (const size of [0, 1, 10, 100, 1_000, 1_000, 10_000, 50_000]) {
+    const lines = [
+      ['PFADD', 'visits', ...Array.from({ length: size }, element)],
+      ['PFCOUNT', 'visits']
+    ]
+    const [expected, actual] = await Promise.all([real.ask(lines), own.ask(lines)])
+    expect(actual).toEqual(expected)
+    for (const [from, to] of [
+      [real, own],
+      [own, real]
+    ] as const) {
+      const [bytes] = await from.ask([['GET', 'visits']])
+      const copied = await to.ask([
+        ['SET', 'copy', String(bytes).slice(1)],
+        ['PFCOUNT', 'copy'],
+        ['PFCOUNT', 'copy', 'visits']
+      ])
+      expect(copied).toEqual(['+OK', expected[1], expected[1]])
+    }
+  }
+})
+
 async function compare(seed: string, count: number, version: string): Promise<void> {
-  const folder = mkdtempSync(join(tmpdir(), 'cachemesh-replies-'))
-  const [real, own] = await Promise.all([realServer(join(folder, 'real.sock')), ownServer(join(folder, 'server.sock'))])
+  const [real, own] = await bothServers()
   await Promise.all([real, own].map(client => client.ask([['HELLO', version]])))
   const dice = new Dice(seed)
   let [compared, known] = [0, 0]
@@ -51,6 +79,11 @@ async function compare(seed: string, count: number, version: string): Promise<vo
     await Promise.all([real.ask(CLEAN), own.ask(CLEAN)])
   }
   console.log(`${compared} replies are equal, and ${known} differ as the guide says`)
+}
+
+function bothServers(): Promise<[real: RedisClient, own: RedisClient]> {
+  const folder = mkdtempSync(join(tmpdir(), 'cachemesh-replies-'))
+  return Promise.all([realServer(join(folder, 'real.sock')), ownServer(join(folder, 'server.sock'))])
 }
 
 async function realServer(path: string): Promise<RedisClient> {

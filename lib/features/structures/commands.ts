@@ -8,6 +8,7 @@
 import type { CommandName } from '../../api/commands.ts'
 import * as bits from './bits.ts'
 import * as hashes from './hashes.ts'
+import * as hyperloglog from './hyperloglog.ts'
 import { endTime, expire, persist, timeLeft } from './lifetimes.ts'
 import * as lists from './lists.ts'
 import { bufferOf, type Command, type Held, integerOf, type Outcome, Refusal, type Terms } from './outcome.ts'
@@ -47,6 +48,9 @@ const COMMANDS: Readonly<Record<CommandName, Row>> = {
   GETBIT: [1, 1, bits.getBit],
   BITCOUNT: [0, MANY, bits.countBits],
   BITPOS: [1, MANY, bits.findBit],
+  PFADD: [0, MANY, hyperloglog.addElements],
+  PFCOUNT: [0, MANY, hyperloglog.count],
+  PFMERGE: [0, MANY, hyperloglog.merge],
   SET: [1, 9, strings.set, 'readsOrWrites'],
   SETNX: [1, 1, strings.setNew],
   SETEX: [2, 2, strings.setWithTime('setex', 'EX')],

@@ -21,7 +21,7 @@ import {
   unite
 } from './combined-sets.ts'
 import { findCommonText } from './common-text.ts'
-import { combineBits, copy } from './copies.ts'
+import { combineBits, combineHyperLogLogs, copy } from './copies.ts'
 import * as geography from './geography.ts'
 import * as keyspace from './keyspace.ts'
 import { moveItem, moveMember, rename, renameIfFree } from './moves.ts'
@@ -104,6 +104,9 @@ export const COMMANDS: ReadonlyMap<string, Command> = new Map(
     BITCOUNT: reads('key [first last [BYTE | BIT]]', -2, strings.change),
     BITPOS: reads('key 0 | 1 [first [last [BYTE | BIT]]]', -3, strings.change),
     BITOP: alone(writes('AND | OR | XOR | NOT target key …', -4, combineBits, [2, -1, 1])),
+    PFADD: writes('key [element …]', -2, strings.change),
+    PFCOUNT: reads('key …', -2, combineHyperLogLogs, ALL_KEYS),
+    PFMERGE: alone(writes('target [key …]', -2, combineHyperLogLogs, ALL_KEYS)),
 
     HSET: writes('key field value …', -4, strings.change),
     HMSET: writes('key field value …', -4, strings.change),

@@ -2,10 +2,12 @@
  * Commands that write one key by the values of others. They read first and write then, so another client may change a
  * value in between.
  */
+import type { CommandName } from '../../index.ts'
 import { databaseOf } from './clients.ts'
 import { bytesOf, keyOf, valuesOf } from './keys.ts'
 import { Refusal, type Reply } from './replies.ts'
 import { type Database, optionsIn, type Request, type Session, SYNTAX_ERROR, wordOf } from './session.ts'
+import { replyFrom } from './strings.ts'
 
 type Entry = NonNullable<Awaited<ReturnType<Database['getEntry']>>>
 
@@ -61,4 +63,15 @@ export async function combineBits({ cache }: Session, [, word, target, ...names]
   const key = keyOf(target as Buffer)
   await (length === 0 ? cache.delete(key) : cache.set(key, bytes))
   return length
+}
+
+/** `PFCOUNT` and `PFMERGE`. The primary of the first key gets the values of the others, so no `PFADD` to it is lost. */
+export async function combineHyperLogLogs(
+  { cache }: Session,
+  [, first, ...names]: Request,
+  command: string
+): Promise<Reply> {
+  const values = names.length === 0 ? [] : await valuesOf(cache, names)
+  const others = values.filter(value => value !== undefined).map(bytesOf)
+  return replyFrom(await cache.apply(keyOf(first as Buffer), command as CommandName, ...others))
 }
