@@ -5,50 +5,38 @@
  * A command has one key. So where `PFCOUNT` and `PFMERGE` of Redis take further keys, these take the values of those keys.
  */
 import { murmur64 } from './murmur.ts'
-import { bytesOf, type Command, type Held, type Outcome } from './outcome.ts'
-import { encode, INDEX_BITS, mergeInto, REGISTERS, raise } from './registers.ts'
+import { bytesOf, type Command } from './outcome.ts'
+import { decode, encode, INDEX_BITS, mergeInto, REGISTERS, type Register, withRaised } from './registers.ts'
 
 /** The bits of a hash beside the index. A register holds the most trailing zeros that they have had, plus 1. */
 const RANK_BITS = 64 - INDEX_BITS
 
 /** `PFADD`. */
 export const addElements: Command = (elements, held) => {
-  const registers = registersOf(held)
-  let hasChanged = held === undefined
-  for (const element of elements) if (add(registers, element)) hasChanged = true
-  return hasChanged ? written(registers, 1) : { reply: 0 }
+  const value = withRaised(held && bytesOf(held.value), elements.map(registerOf))
+  return value === undefined ? { reply: 0 } : { reply: 1, change: { value, lifetime: 'kept' } }
 }
 
 /** `PFCOUNT`. */
 export const count: Command = (others, held) => {
-  const registers = registersOf(held)
+  const registers = decode(held && bytesOf(held.value))
   for (const other of others) mergeInto(registers, other)
   return { reply: estimate(registers) }
 }
 
 /** `PFMERGE`. */
 export const merge: Command = (others, held) => {
-  const registers = registersOf(held)
+  const registers = decode(held && bytesOf(held.value))
   let hasChanged = held === undefined
   for (const other of others) if (mergeInto(registers, other)) hasChanged = true
-  return hasChanged ? written(registers, 'OK') : { reply: 'OK' }
+  return hasChanged ? { reply: 'OK', change: { value: encode(registers), lifetime: 'kept' } } : { reply: 'OK' }
 }
 
-function registersOf(held: Held | undefined): Uint8Array {
-  const registers = new Uint8Array(REGISTERS)
-  if (held !== undefined) mergeInto(registers, bytesOf(held.value))
-  return registers
-}
-
-function written(registers: Uint8Array, reply: Outcome['reply']): Outcome {
-  return { reply, change: { value: encode(registers), lifetime: 'kept' } }
-}
-
-function add(registers: Uint8Array, element: Buffer): boolean {
+function registerOf(element: Buffer): Register {
   const { high, low } = murmur64(element)
   const rest = low >>> INDEX_BITS
   const zeros = rest === 0 ? 32 - INDEX_BITS + trailingZeros(high) : trailingZeros(rest)
-  return raise(registers, low & (REGISTERS - 1), zeros + 1)
+  return { index: low & (REGISTERS - 1), value: zeros + 1 }
 }
 
 function trailingZeros(word: number): number {

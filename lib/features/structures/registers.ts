@@ -26,28 +26,73 @@ const NO_CACHED_COUNT = 0x80
 const NO_HYPERLOGLOG = 'WRONGTYPE Key is not a valid HyperLogLog string value.'
 const CORRUPTED = 'INVALIDOBJ Corrupted HLL object detected'
 
+export interface Register {
+  readonly index: number
+  readonly value: number
+}
+
+/** The registers of a string. Without one, all are 0. */
+export function decode(bytes: Buffer | undefined): Uint8Array {
+  const registers = new Uint8Array(REGISTERS)
+  if (bytes !== undefined) mergeInto(registers, bytes)
+  return registers
+}
+
 /** Raises each register to its value in the string. Returns whether any has changed. */
 export function mergeInto(registers: Uint8Array, bytes: Buffer): boolean {
+  return isDense(bytes) ? mergeDense(registers, bytes) : mergeSparse(registers, bytes)
+}
+
+/** A new string in which these registers have at least these values, or undefined if they have them already. */
+export function withRaised(bytes: Buffer | undefined, wanted: readonly Register[]): Buffer | undefined {
+  if (bytes !== undefined && isDense(bytes)) return withRaisedDense(bytes, wanted)
+  const registers = decode(bytes)
+  let hasChanged = bytes === undefined
+  for (const { index, value } of wanted) if (raise(registers, index, value)) hasChanged = true
+  return hasChanged ? encode(registers) : undefined
+}
+
+/** It decodes only the wanted registers, because all of them take many times as long as the rest of a command. */
+function withRaisedDense(bytes: Buffer, wanted: readonly Register[]): Buffer | undefined {
+  if (wanted.every(({ index, value }) => value <= readDense(bytes, index))) return undefined
+  const copy = Buffer.from(bytes)
+  copy[HEADER_BYTES - 1] = NO_CACHED_COUNT
+  for (const { index, value } of wanted) if (value > readDense(copy, index)) writeDense(copy, index, value)
+  return copy
+}
+
+/** Refuses a string that is neither dense nor sparse. */
+function isDense(bytes: Buffer): boolean {
   const hasHeader = bytes.length >= HEADER_BYTES && bytes.toString('latin1', 0, MAGIC.length) === MAGIC
   const encoding = hasHeader ? bytes[MAGIC.length] : undefined
-  if (encoding === SPARSE) return mergeSparse(registers, bytes)
-  if (encoding === DENSE && bytes.length === DENSE_BYTES) return mergeDense(registers, bytes)
+  if (encoding === SPARSE || (encoding === DENSE && bytes.length === DENSE_BYTES)) return encoding === DENSE
   throw new Refusal(NO_HYPERLOGLOG)
 }
 
-/** Returns whether the register has changed. */
-export function raise(registers: Uint8Array, index: number, value: number): boolean {
+function raise(registers: Uint8Array, index: number, value: number): boolean {
   if (value <= (registers[index] as number)) return false
   registers[index] = value
   return true
 }
 
+function readDense(bytes: Buffer, index: number): number {
+  const at = HEADER_BYTES + ((index * 6) >> 3)
+  const shift = (index * 6) & 7
+  const next = shift > 2 ? (bytes[at + 1] as number) : 0
+  return (((next << 8) | (bytes[at] as number)) >> shift) & 0x3f
+}
+
+function writeDense(bytes: Buffer, index: number, value: number): void {
+  const at = HEADER_BYTES + ((index * 6) >> 3)
+  const flipped = (value ^ readDense(bytes, index)) << ((index * 6) & 7)
+  bytes[at] = (bytes[at] as number) ^ flipped
+  if (flipped > 0xff) bytes[at + 1] = (bytes[at + 1] as number) ^ (flipped >> 8)
+}
+
 function mergeDense(registers: Uint8Array, bytes: Buffer): boolean {
   let hasChanged = false
-  for (let index = 0, at = HEADER_BYTES; index < REGISTERS; at += 3) {
-    const four = bytes.readUIntLE(at, 3)
-    for (let shift = 0; shift < 24; shift += 6) if (raise(registers, index++, (four >> shift) & 0x3f)) hasChanged = true
-  }
+  for (let index = 0; index < REGISTERS; index++)
+    if (raise(registers, index, readDense(bytes, index))) hasChanged = true
   return hasChanged
 }
 
@@ -71,17 +116,9 @@ export function encode(registers: Uint8Array): Buffer {
   bytes.write(MAGIC)
   bytes[MAGIC.length] = runs === undefined ? DENSE : SPARSE
   bytes[HEADER_BYTES - 1] = NO_CACHED_COUNT
-  if (runs === undefined) writeDense(registers, bytes)
-  else bytes.set(runs, HEADER_BYTES)
+  if (runs !== undefined) bytes.set(runs, HEADER_BYTES)
+  else for (let index = 0; index < REGISTERS; index++) writeDense(bytes, index, registers[index] as number)
   return bytes
-}
-
-function writeDense(registers: Uint8Array, bytes: Buffer): void {
-  for (let index = 0, at = HEADER_BYTES; index < REGISTERS; at += 3) {
-    let four = 0
-    for (let shift = 0; shift < 24; shift += 6) four |= (registers[index++] as number) << shift
-    bytes.writeUIntLE(four, at, 3)
-  }
 }
 
 /** The bytes of the sparse encoding, or undefined if the registers do not fit into it. */
