@@ -4,7 +4,7 @@ import { outcomeOf } from '../../../lib/features/structures/commands.ts'
 import type { Change } from '../../../lib/features/structures/outcome.ts'
 import { products, times, withProducts } from '../../support/scenario.ts'
 
-const TERMS = { now: 0, bytesMax: 1e6, random: { integer: () => 0 } }
+const TERMS = { now: 0, meshNow: 0, bytesMax: 1e6, random: { integer: () => 0 } }
 
 function run(name: string, value: Buffer | undefined, given: readonly Buffer[] = []) {
   return outcomeOf(name, given, value && { value, expiresAt: Number.POSITIVE_INFINITY }, TERMS)
