@@ -32,4 +32,10 @@ export interface Topic<T> {
    * @example news.onGap(() => reloadAll())
    */
   onGap(listener: () => void): () => void
+  /**
+   * Returns the members that listen to this topic and can be reached now, including this one.
+   *
+   * @example news.subscribers().length
+   */
+  subscribers(): Member[]
 }

@@ -12,6 +12,7 @@
 import { createHash, timingSafeEqual } from 'node:crypto'
 import type { CacheOptions, Mesh } from '../index.ts'
 import { Waiters } from './redis/blocking/waiters.ts'
+import { censusOf } from './redis/census.ts'
 import { type ChannelMessage, Channels } from './redis/channels.ts'
 import { serve } from './redis/conversation.ts'
 import { Scripts } from './redis/scripts/scripts.ts'
@@ -27,8 +28,6 @@ export interface RedisServerOptions extends ServerAddress, Pick<CacheOptions<unk
 }
 
 const DATABASES = 16
-const DROPPED =
-  'The Redis server of cachemesh has dropped messages, because they come faster than it can pass them on. Publish less, or spread the subscribers over more servers.'
 
 export async function serveRedis(mesh: Mesh, options: RedisServerOptions): Promise<ProtocolServer> {
   checkMesh(mesh)
@@ -52,7 +51,7 @@ export async function serveRedis(mesh: Mesh, options: RedisServerOptions): Promi
     waiters: new Waiters(mesh.topic(`${name}:hints`)),
     warnOfRefusal: reason =>
       mesh.warn('CACHEMESH_REDIS_REFUSED', `The Redis server has refused a command: ${reason}`, reason),
-    channels: new Channels(mesh.topic<ChannelMessage>(name), () => mesh.warn('CACHEMESH_SERVER', DROPPED, 'dropped'))
+    channels: new Channels(mesh.topic<ChannelMessage>(name), censusOf(mesh))
   }
   const server = await startServer(mesh, address, (socket, backlog, admit) => serve(socket, databases, backlog, admit))
   const close = async (): Promise<void> => {

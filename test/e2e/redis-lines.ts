@@ -335,7 +335,17 @@ const ARGUMENTS: Readonly<Record<string, (dice: Dice) => readonly string[]>> = {
   EXEC: () => [],
   DISCARD: () => [],
   PING: dice => dice.pick([[], ['hello']]),
-  PUBSUB: dice => dice.pick([['NUMPAT'], ['numsub', 'a', 'b'], ['NUMSUB'], ['CHANNELS'], ['CHANNELS', 'a*']]),
+  PUBSUB: dice =>
+    dice.pick([
+      ['NUMPAT'],
+      ['numsub', 'a', 'b'],
+      ['NUMSUB'],
+      ['CHANNELS'],
+      ['CHANNELS', 'a*'],
+      ['SHARDNUMSUB', 'a'],
+      ['SHARDCHANNELS']
+    ]),
+  SPUBLISH: dice => [key(dice), value(dice)],
   PUBLISH: dice => [key(dice), value(dice)],
   ECHO: dice => [value(dice)],
   CLIENT: dice => dice.pick([['GETNAME'], ['SETNAME', 'me'], ['SETNAME', 'a b']]),

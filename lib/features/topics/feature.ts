@@ -59,6 +59,7 @@ function topicOf({ self, clock, topology }: Modules, topics: Topics, given: unkn
       if (typeof listener !== 'function')
         refuse(`the gap listener of topic '${name}'`, 'a function', listener, 'Write topic.onGap(() => …).')
       return topics.listenForGaps(name, listener)
-    }
+    },
+    subscribers: () => topics.subscribers(name).map(record => memberOf(record, self, topology))
   }
 }

@@ -60,6 +60,11 @@ export class Peers {
     for (const { sender } of this.#active.values()) yield sender
   }
 
+  /** The linked peers that listen to this topic. */
+  *listeningTo(topic: string): Iterable<PeerId> {
+    for (const [id, { sender }] of this.#active) if (sender.listensTo(topic) && this.#deps.links.has(id)) yield id
+  }
+
   stop(): void {
     this.#isStopped = true
     for (const sender of this.senders()) sender.sendLast()

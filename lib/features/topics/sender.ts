@@ -78,6 +78,10 @@ export class Sender {
     this.send()
   }
 
+  listensTo(topic: string): boolean {
+    return this.#cursor?.topics?.has(topic) === true
+  }
+
   /** Tells the peer the topics of this member. With `isAwaited`, `watch` waits until the peer knows them. */
   announce(topics: readonly string[], isAwaited: boolean): void {
     this.#deps.outbox.post(this.#peer, 0, { type: 'listening', topics })

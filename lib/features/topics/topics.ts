@@ -1,6 +1,6 @@
 /**
  * Publish and subscribe. A listener gets the messages of each publisher in order and at most once, and is told when it
- * may have missed some (PROTOCOL, "Topics").
+ * may have missed some (PROTOCOL U1 to U3).
  *
  *   publish ─▶ backlog ─┬▶ a sender for each peer ─▶ link ─▶ its receiver ─▶ listeners in that member
  *                       └▶ listeners in this member
@@ -91,6 +91,12 @@ export class Topics {
     return () => {
       if (listeners.delete(listener) && listeners.size === 0) this.#gapListeners.delete(topic)
     }
+  }
+
+  subscribers(topic: string): MemberRecord[] {
+    const { self, topology } = this.#deps
+    const ids = [...(this.#listeners.has(topic) ? [self] : []), ...this.#peers.listeningTo(topic)]
+    return ids.flatMap(id => topology.recordOf(id) ?? [])
   }
 
   /** Sends what it can at once, and receives nothing from now on. */

@@ -1,7 +1,7 @@
 /** Commands about the connection and the server. Libraries send most of them by themselves. */
 import { type BackupsError, isMeshError } from '../../index.ts'
 import { loggable, OK, type Protocol, Refusal, type Reply, Status, Unsupported } from './replies.ts'
-import { type Database, integerOf, type Request, type Session, SYNTAX_ERROR, wordOf } from './session.ts'
+import { type Database, hasSubscribed, integerOf, type Request, type Session, SYNTAX_ERROR, wordOf } from './session.ts'
 
 /** The release of Redis whose replies this server emulates. Libraries choose their commands by it. */
 const REDIS_VERSION = '7.0.15'
@@ -13,9 +13,9 @@ const HELLO_FIRST =
 /** Libraries try these subcommands of `CLIENT` on each connection. Redis 7.0 refuses them too. */
 const IN_HANDSHAKES: ReadonlySet<string> = new Set(['SETINFO', 'MAINT_NOTIFICATIONS'])
 
-export function ping({ protocol, channels, patterns }: Session, [, text, ...more]: Request): Reply {
+export function ping(session: Session, [, text, ...more]: Request): Reply {
   if (more.length > 0) throw new Refusal("ERR wrong number of arguments for 'ping' command")
-  if (protocol === 2 && channels.size + patterns.size > 0) return ['pong', text ?? '']
+  if (session.protocol === 2 && hasSubscribed(session)) return ['pong', text ?? '']
   return text ?? new Status('PONG')
 }
 

@@ -6,7 +6,7 @@ import { hashOf } from '../server/key-order.ts'
 import type { Use } from '../server/pipeline.ts'
 import { begin, discard, finish, unwatch, watch } from './batches.ts'
 import { popOrWait, readOrWait } from './blocking/reads-and-pops.ts'
-import { describeChannels, publish, subscribe, unsubscribe } from './channels.ts'
+import { describeChannels, publish, subscribe, unsubscribe } from './channel-commands.ts'
 import { authenticate, client, echo, hello, info, ping, quit, select, time, wait } from './clients.ts'
 import {
   combineScores,
@@ -266,11 +266,14 @@ export const COMMANDS: ReadonlyMap<string, Command> = new Map(
     SCRIPT: plain('LOAD script | EXISTS hash … | FLUSH', -2, manageScripts),
 
     PUBLISH: plain('channel text', 3, publish),
-    PUBSUB: plain('CHANNELS [pattern] | NUMSUB channel … | NUMPAT', -2, describeChannels),
+    PUBSUB: plain('[SHARD]CHANNELS [pattern] | [SHARD]NUMSUB channel … | NUMPAT', -2, describeChannels),
     SUBSCRIBE: plain('channel …', -2, subscribe),
     PSUBSCRIBE: plain('pattern …', -2, subscribe),
     UNSUBSCRIBE: plain('[channel …]', -1, unsubscribe),
     PUNSUBSCRIBE: plain('[pattern …]', -1, unsubscribe),
+    SPUBLISH: plain('channel text', 3, publish),
+    SSUBSCRIBE: plain('channel …', -2, subscribe),
+    SUNSUBSCRIBE: plain('[channel …]', -1, unsubscribe),
 
     PING: plain('[text]', -1, ping),
     ECHO: plain('text', 2, echo),

@@ -6,7 +6,7 @@ import type { Client } from '../server/listen.ts'
 import type { Use } from '../server/pipeline.ts'
 import { isRead } from './commands.ts'
 import { ClientSession } from './execute.ts'
-import { limited, memoryOf, type Reply, refusalOf, wireOf } from './replies.ts'
+import { limited, memoryOf, type Reply, refusalOf, Written, wireOf } from './replies.ts'
 import { type RequestLimits, RequestReader } from './requests.ts'
 import type { Answer, Databases, Request, Session } from './session.ts'
 
@@ -18,14 +18,19 @@ const UNAUTHENTICATED: RequestLimits = { argumentsMax: 10, bytesMax: 16 * 1024, 
 /** Serves a new client. `admit` is called when it has given the password. */
 export function serve(socket: Socket, databases: Databases, backlog: Backlog, admit: () => void): Client {
   const address = `${socket.remoteAddress ?? 'unix'}:${socket.remotePort ?? 0}`
-  const session: Session = new ClientSession(databases, address, message => connection.push(message))
+  const session: Session = new ClientSession(
+    databases,
+    address,
+    message => connection.push(message),
+    trouble => connection.cutOff(trouble)
+  )
   const connection = new Connection(socket, new RedisConversation(session, admit), backlog)
   databases.clients.add(session)
   socket.on('end', () => databases.waiters.dismiss(session))
   socket.on('close', () => {
     databases.waiters.dismiss(session)
     databases.clients.delete(session)
-    databases.channels.update(session, session.channels)
+    databases.channels.remove(session)
   })
   return connection
 }
@@ -93,6 +98,8 @@ class RedisConversation implements Conversation<Request, Reply> {
   write(reply: Reply, output: Output): void {
     if (reply instanceof Uint8Array && reply.length >= PIECE_BYTES)
       for (const part of [`$${reply.length}\r\n`, reply, '\r\n']) output.write(part)
+    // A message of a channel is a little longer than the largest request.
+    else if (reply instanceof Written) output.write(reply.wire)
     else output.write(wireOf(this.#session.reported(limited(reply)), this.#session.protocol))
   }
 }

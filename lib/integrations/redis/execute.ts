@@ -4,7 +4,7 @@ import { filledKeyOf } from './blocking/hints.ts'
 import { bytesOfRequest, COMMANDS, type Command, commandNameOf, useOf } from './commands.ts'
 import { loggable, Refusal, type Reply, refusalOf, Status, severalKeys, Unsupported } from './replies.ts'
 import { OBJECT_BYTES } from './requests.ts'
-import type { Answer, Databases, Request, Session } from './session.ts'
+import { type Answer, type Databases, hasSubscribed, type Request, type Session } from './session.ts'
 
 /** They run before a client has given the password. */
 const BEFORE_PASSWORD: ReadonlySet<string> = new Set(['AUTH', 'HELLO', 'QUIT'])
@@ -14,8 +14,10 @@ const AT_ONCE: ReadonlySet<string> = new Set(['MULTI', 'EXEC', 'DISCARD', 'WATCH
 const LISTENING: ReadonlySet<string> = new Set([
   'SUBSCRIBE',
   'PSUBSCRIBE',
+  'SSUBSCRIBE',
   'UNSUBSCRIBE',
   'PUNSUBSCRIBE',
+  'SUNSUBSCRIBE',
   'PING',
   'QUIT'
 ])
@@ -47,16 +49,19 @@ export class ClientSession implements Session {
   readonly unconfirmed: Session['unconfirmed'] = new Set()
   isLeaving = false
   readonly channels: Session['channels'] = new Set()
+  readonly shardChannels: Session['shardChannels'] = new Set()
   readonly patterns: Session['patterns'] = new Map()
   subscribedBytes = 0
   readonly push: Session['push']
+  readonly cutOff: Session['cutOff']
   readonly useOf = useOf
   #batchBytes = 0
   #batchObjects = 0
 
-  constructor(databases: Databases, address: string, push: Session['push']) {
+  constructor(databases: Databases, address: string, push: Session['push'], cutOff: Session['cutOff']) {
     this.address = address
     this.push = push
+    this.cutOff = cutOff
     this.databases = databases
     this.cache = databases.at(0)
     this.isAuthenticated = databases.isPassword === undefined
@@ -91,7 +96,7 @@ export class ClientSession implements Session {
     try {
       const command = commandOf(name, request)
       if (!this.isAuthenticated && !BEFORE_PASSWORD.has(name)) throw new Refusal('NOAUTH Authentication required.')
-      if (this.protocol === 3 || this.channels.size + this.patterns.size === 0 || LISTENING.has(name)) return command
+      if (this.protocol === 3 || !hasSubscribed(this) || LISTENING.has(name)) return command
       throw new Refusal(`ERR Can't execute '${name.toLowerCase()}': ${ONLY_LISTENING}`)
     } catch (error) {
       if (this.batch !== undefined) this.isBatchBroken = true

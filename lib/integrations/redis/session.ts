@@ -1,6 +1,7 @@
 /** One client, as commands see it, and the arguments of a command. */
 import type { Cache, Version } from '../../index.ts'
 import type { Use } from '../server/pipeline.ts'
+import type { Trouble } from '../server/warnings.ts'
 import type { Waiters } from './blocking/waiters.ts'
 import { type Protocol, Refusal, type Reply } from './replies.ts'
 import type { Scripts } from './scripts/scripts.ts'
@@ -31,10 +32,12 @@ export interface Databases {
   readonly waiters: Waiters
   warnOfRefusal(reason: string): void
   readonly channels: {
-    publish(channel: Buffer, text: Buffer): number | Promise<number>
-    update(client: Session, changed: Iterable<string>): void
+    readonly announcing: Promise<void> | undefined
+    publish(message: readonly [channel: Buffer, text: Buffer, kind?: 'shard']): number | Promise<number>
+    update(client: Session, changed: readonly string[]): void
+    remove(client: Session): void
     mayHaveMoreFor(client: Session): boolean
-    namesOf(group: 'channels' | 'patterns'): readonly string[]
+    count(question: { kind: SubscriptionKind; names?: string[]; pattern?: Buffer }): Promise<Map<string, number>>
   }
 }
 
@@ -75,6 +78,7 @@ export interface Session {
   isLeaving: boolean
   /** The names that the client has subscribed to, in Latin-1. */
   readonly channels: Set<string>
+  readonly shardChannels: Set<string>
   readonly patterns: Map<string, (channel: Uint8Array) => boolean>
   /** The memory of its channels and patterns. */
   subscribedBytes: number
@@ -82,12 +86,21 @@ export interface Session {
   readonly heldBytes: number
   /** Sends a message that the client has not asked for. */
   push(message: Reply): void
+  /** Closes the connection, and tells the operator why. */
+  cutOff(trouble: Trouble): void
   /** Runs a command. It never throws, because an error is a reply too. Only the promise may fail. */
   execute(request: Request): Answer
   /** Passes a reply on, and logs it if it is `Unsupported`. A client without the password cannot write to the log. */
   reported(reply: Reply): Reply
   /** Undefined if the command must run alone. */
   useOf(request: Request, group?: string): Use | undefined
+}
+
+export const SUBSCRIPTION_KINDS = ['channels', 'shardChannels', 'patterns'] as const
+export type SubscriptionKind = (typeof SUBSCRIPTION_KINDS)[number]
+
+export function hasSubscribed({ channels, shardChannels, patterns }: Session): boolean {
+  return channels.size + shardChannels.size + patterns.size > 0
 }
 
 export const SYNTAX_ERROR = 'ERR syntax error'

@@ -4,6 +4,9 @@ import type { Mesh } from '../../index.ts'
 
 const MESSAGES = {
   messages: 'has disconnected a subscriber with too many unread messages. Let it read faster, or publish less.',
+  burst:
+    'has dropped messages and disconnected their subscribers, because they came faster than it can pass them on. Publish less, or spread the subscribers over more servers.',
+  gap: 'has disconnected its subscribers, because they may have missed messages. This process was frozen, cut off, or too slow for a publisher.',
   replies: 'has disconnected a client with too many unread replies. Use shorter pipelines, or smaller values.',
   requests:
     'has disconnected a client with too many waiting arguments or subscriptions. Use shorter batches, smaller values, or fewer channels.',

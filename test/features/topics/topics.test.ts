@@ -225,6 +225,22 @@ describe('a listener', () => {
 })
 
 describe('a topic', () => {
+  it('names its subscribers, until they stop or crash', async () => {
+    const t = await formed(4, { seed: 7019 })
+    const stops = [0, 1, 2].map(by => topic(t, by).on(() => {}))
+    const seenBy = (by: number): string[] =>
+      topic(t, by)
+        .subscribers()
+        .map(({ id }) => id)
+        .sort()
+    await t.run(50)
+    expect([seenBy(0), seenBy(3)]).toEqual(times(2, () => ['member-0', 'member-1', 'member-2']))
+    stops[1]?.()
+    t.crash(2)
+    await t.run(100)
+    expect(seenBy(3)).toEqual(['member-0'])
+  })
+
   it('refuses an invalid name, message or listener', async () => {
     const t = await formed(1, { seed: 7017 })
     for (const name of ['', 7, undefined, 'x'.repeat(201)])

@@ -12,9 +12,19 @@ function slowServer() {
   const counts = { heard: 0, dropped: 0 }
   vi.spyOn(performance, 'now').mockImplementation(() => counts.heard * 20)
   const publish = vi.fn<(message: ChannelMessage) => void>()
-  const topic = { publish, flush: async () => {}, on: (hear: () => void) => publish.mockImplementation(hear) }
-  const channels = new Channels(topic as never, () => counts.dropped++)
-  const names = { channels: new Set(['news']), patterns: new Map() }
+  const topic = {
+    publish,
+    flush: async () => {},
+    onGap: vi.fn(),
+    on: (hear: () => void) => publish.mockImplementation(hear)
+  }
+  const channels = new Channels(topic as never, { add: vi.fn() } as never)
+  const names = {
+    channels: new Set(['news']),
+    shardChannels: new Set(),
+    patterns: new Map(),
+    cutOff: () => counts.dropped++
+  }
   const client = { ...names, protocol: 2, databases: { clients: { has: () => true } }, push: () => counts.heard++ }
   channels.update(client as never, ['news'])
   return { counts, topic, channels }
@@ -25,7 +35,7 @@ async function drain(): Promise<void> {
   for (let turn = 0; turn <= BURST; turn++) await nextTurn()
 }
 
-it('a burst of another process makes no long turn, and no endless queue', async () => {
+it('a burst of another process makes no long turn, and no endless queue, and its subscribers are disconnected', async () => {
   const { counts, topic } = slowServer()
   for (let i = 0; i < BURST; i++) topic.publish(MESSAGE)
   await nextTurn()
@@ -37,7 +47,7 @@ it('a burst of another process makes no long turn, and no endless queue', async 
 
 it('a publisher of this server waits, and loses nothing', async () => {
   const { counts, channels } = slowServer()
-  for (let i = 0; i < BURST; i++) await channels.publish(...MESSAGE)
+  for (let i = 0; i < BURST; i++) await channels.publish(MESSAGE)
   expect(counts.dropped).toBe(0)
   await drain()
   expect(counts.heard).toBe(BURST)

@@ -15,7 +15,12 @@ function serverAt(t: Cluster, member: number, options?: { backupAcks: number }) 
   const waiters = { hint: () => {} }
   const databases = { count: 1, at: () => cache, clients: new Set(), waiters } as unknown as Databases
   return () => {
-    const session = new ClientSession(databases, 'client', () => {})
+    const session = new ClientSession(
+      databases,
+      'client',
+      () => {},
+      () => {}
+    )
     databases.clients.add(session)
     const begin = (line: string) =>
       Promise.resolve(session.execute(line.split(' ').map(word => Buffer.from(word)))).catch(refusalOf)

@@ -8,10 +8,16 @@ import { Turns } from '../../../lib/integrations/server/turns.ts'
 it('a burst reaches the subscribers in order over several turns, written once for each protocol', async () => {
   vi.spyOn(Turns.prototype, 'isOver', 'get').mockReturnValue(true)
   const on = vi.fn((_: (message: Buffer[]) => void) => () => {})
-  const channels = new Channels({ on } as never, () => {})
+  const channels = new Channels({ on, onGap: vi.fn(), flush: async () => {} } as never, { add: vi.fn() } as never)
   const heard: Written[] = []
-  const client = { channels: new Set('a'), patterns: new Map(), databases: { clients: { has: () => true } } }
-  for (const protocol of [2, 2, 3]) channels.update({ ...client, protocol, push: heard.push.bind(heard) } as never, 'a')
+  const client = {
+    channels: new Set('a'),
+    shardChannels: new Set(),
+    patterns: new Map(),
+    databases: { clients: { has: () => true } }
+  }
+  for (const protocol of [2, 2, 3])
+    channels.update({ ...client, protocol, push: heard.push.bind(heard) } as never, ['a'])
   for (const text of 'xy') on.mock.lastCall?.[0]([Buffer.from('a'), Buffer.from(text)])
   await nextTurn()
   expect(heard).toHaveLength(3)
