@@ -39,9 +39,20 @@ const ENTRIES = [
   ...['index', 'testing', 'data-thread'],
   ...['dashboard/dashboard', 'cli/main', 'health', 'opentelemetry', 'prometheus'].map(name => `integrations/${name}`),
   'integrations/redis/scripts/program',
-  ...['drizzle', 'keyv', 'lock', 'memcached', 'nest', 'next', 'postgres', 'rate-limit', 'redis', 'session', 'unstorage'].map(
-    name => `integrations/${name}`
-  )
+  ...[
+    'drizzle',
+    'keyv',
+    'lock',
+    'memcached',
+    'nest',
+    'next',
+    'postgres',
+    'rate-limit',
+    'redis',
+    'session',
+    'socket.io',
+    'unstorage'
+  ].map(name => `integrations/${name}`)
 ].map(name => `${name}.ts`)
 
 /** Only adapters may access the outside world in these ways. */

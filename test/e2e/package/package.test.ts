@@ -22,7 +22,7 @@ const UNPACKED_BYTES_MAX = 3_600_000
 const FILES_MAX = 200
 
 /** The entries for these packages import them. */
-const PEERS = ['@nestjs/cache-manager', '@nestjs/common', '@opentelemetry/api']
+const PEERS = ['@nestjs/cache-manager', '@nestjs/common', '@opentelemetry/api', 'socket.io-adapter']
 
 /** This Node, and the programs that CI names in the environment. */
 const NODES = [
