@@ -41,10 +41,10 @@ export function parseTtl(text: string | undefined): Duration | 'forever' {
   return text as Duration | 'forever'
 }
 
-export function wholeNumber(option: string, text: string, min: number, max: number): number {
+export function wholeNumber(name: string, text: string, min: number, max: number): number {
   const number = Number(text)
   if (/^\d+$/.test(text) && number >= min && number <= max) return number
-  throw new WrongUsage(`Expected --${option} as a whole number from ${min} to ${max}, got '${text}'.`)
+  throw new WrongUsage(`Expected ${name} as a whole number from ${min} to ${max}, got '${text}'.`)
 }
 
 export function durationMs(option: string, text: string, msMax: number): number {

@@ -2,7 +2,7 @@
  * The input and the output of a command. Commands neither print nor terminate the process. So one place decides how an
  * answer looks on a terminal, in a pipe and as JSON, and another one which exit code a failure has.
  */
-import type { Options } from './options.ts'
+import type { OptionName, Options } from './options.ts'
 
 export interface Line {
   readonly text: string
@@ -18,10 +18,20 @@ export interface Answer {
   readonly isUpdate?: boolean
 }
 
-export interface Call {
+/** What the user has configured. */
+export interface Settings {
   readonly options: Options
-  readonly timeoutMs: number
   readonly env: NodeJS.ProcessEnv
+  /** The name of an option in error messages, if it does not come from the command line. */
+  readonly nameOf?: (option: OptionName) => string
+}
+
+export function flagOf(option: OptionName): string {
+  return `--${option}`
+}
+
+export interface Call extends Settings {
+  readonly timeoutMs: number
   show(answer: Answer): void
   /** Waits for a slow reader. False once the output is closed. A command that only prints exits then. */
   isRead(): Promise<boolean>

@@ -5,7 +5,7 @@ import { clear, deleteValue, get, keys, set, tag } from './entries.ts'
 import { explain } from './explain.ts'
 import { join } from './join.ts'
 import { hot, members } from './members.ts'
-import type { OptionName } from './options.ts'
+import { JOINING, MESH, type OptionName } from './options.ts'
 import { postgres } from './postgres.ts'
 import { memcached, redis } from './servers.ts'
 import { token } from './token.ts'
@@ -25,12 +25,8 @@ export interface Command {
   run(call: Call, ...args: string[]): Promise<void>
 }
 
-/** They say which mesh is meant. */
-export const MESH = ['mesh', 'seeds', 'secret-file', 'insecure'] as const
 /** Every command that asks something takes these. */
 const ASKING = ['timeout', 'json', ...MESH] as const
-/** Every command that runs a member by itself takes these. */
-const JOINING = ['listen', 'announce', 'memory', 'region', 'regions', ...MESH] as const
 
 const KEYS = `A key is a string. If it begins with [ or ", it is read as JSON: '["user",42]' is a list key.`
 

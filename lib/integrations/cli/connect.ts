@@ -8,7 +8,7 @@
 import { readFileSync } from 'node:fs'
 import { createMesh, isMeshError, type Logger, local, type Mesh, type MeshOptions, seeds } from '../../index.ts'
 import { timeText } from '../shared/amounts.ts'
-import { type Call, Refused, WrongUsage } from './call.ts'
+import { type Call, flagOf, Refused, type Settings, WrongUsage } from './call.ts'
 
 type Source = ReturnType<typeof local>
 
@@ -25,22 +25,25 @@ export async function withMesh(call: Call, work: (mesh: Mesh) => Promise<void>):
   }
 }
 
-/** Makes this process a member of the mesh that the call names. */
-export async function joinMesh(call: Call, options: Omit<MeshOptions, 'name' | 'secret' | 'insecure'>): Promise<Mesh> {
-  const secret = secretsOf(call)
-  const { insecure } = call.options
+/** Makes this process a member of the mesh that the settings name. */
+export async function joinMesh(
+  settings: Settings,
+  options: Omit<MeshOptions, 'name' | 'secret' | 'insecure'>
+): Promise<Mesh> {
+  const secret = secretsOf(settings)
+  const { options: given, nameOf = flagOf } = settings
   try {
-    return await createMesh({ name: meshNameOf(call), secret, insecure, ...options })
+    return await createMesh({ name: meshNameOf(settings), secret, insecure: given.insecure, ...options })
   } catch (error) {
     if (secret !== undefined || !isMeshError(error, 'ERR_MESH_SECRET')) throw error
     throw new WrongUsage(
-      'Other machines are reached only with the secret of the mesh. Set CACHEMESH_SECRET, or add --secret-file <path>. If the mesh has none, add --insecure.'
+      `Other machines are reached only with the secret of the mesh. Set CACHEMESH_SECRET, or name a file with ${nameOf('secret-file')}. If the mesh has none, use ${nameOf('insecure')}.`
     )
   }
 }
 
 /** The place to look for members. */
-export function sourceOf({ options }: Call): Source {
+export function sourceOf({ options }: Settings): Source {
   return options.seeds === undefined ? local() : seeds(options.seeds)
 }
 
@@ -114,7 +117,7 @@ function nobodyHere(name: string): Refused {
 }
 
 /** Members on this machine find each other by a hash of the name. So nobody can list the names. */
-function meshNameOf({ options, env }: Call): string {
+function meshNameOf({ options, env }: Settings): string {
   const name = options.mesh ?? env.CACHEMESH_NAME
   if (name !== undefined && name !== '') return name
   throw new WrongUsage(
@@ -123,19 +126,23 @@ function meshNameOf({ options, env }: Call): string {
 }
 
 /** While the secret of the mesh changes, a member needs the old one too. */
-function secretsOf(call: Call): string[] | undefined {
-  const secrets = [secretOf(call), call.env.CACHEMESH_OLD_SECRET || undefined].filter(secret => secret !== undefined)
+function secretsOf(settings: Settings): string[] | undefined {
+  const secrets = [secretOf(settings), settings.env.CACHEMESH_OLD_SECRET || undefined].filter(
+    secret => secret !== undefined
+  )
   return secrets.length > 0 ? secrets : undefined
 }
 
 /** A secret on the command line would be visible to all users of the machine. So it comes from elsewhere. */
-function secretOf({ options, env }: Call): string | undefined {
+function secretOf({ options, env, nameOf = flagOf }: Settings): string | undefined {
   const path = options['secret-file']
   if (path === undefined) return env.CACHEMESH_SECRET === '' ? undefined : env.CACHEMESH_SECRET
   try {
     return readFileSync(path, 'utf8').trim()
   } catch (error) {
     const { code } = error as NodeJS.ErrnoException
-    throw new WrongUsage(`Expected --secret-file to name a file with the secret, but ${path} cannot be read (${code}).`)
+    throw new WrongUsage(
+      `Expected ${nameOf('secret-file')} to name a file with the secret, but ${path} cannot be read (${code}).`
+    )
   }
 }

@@ -29,9 +29,9 @@ interface Demo {
 export async function demo({ options }: Call): Promise<void> {
   const { members = '5', port = '4100', seconds } = options
   const checked: DemoOptions = {
-    members: wholeNumber('members', members, 2, 9),
-    port: wholeNumber('port', port, 0, 65_535),
-    seconds: seconds === undefined ? Number.POSITIVE_INFINITY : wholeNumber('seconds', seconds, 1, 86_400),
+    members: wholeNumber('--members', members, 2, 9),
+    port: wholeNumber('--port', port, 0, 65_535),
+    seconds: seconds === undefined ? Number.POSITIVE_INFINITY : wholeNumber('--seconds', seconds, 1, 86_400),
     hasLoad: !options['no-load']
   }
   const { runDemo, DemoError }: Demo = await import(PROGRAM)

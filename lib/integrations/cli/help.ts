@@ -1,6 +1,6 @@
 /** The help texts. They are made from the tables of commands and options, so they cannot differ from them. */
-import { COMMANDS, type Command, MESH } from './commands.ts'
-import { OPTIONS, type OptionName } from './options.ts'
+import { COMMANDS, type Command } from './commands.ts'
+import { MESH, OPTIONS, type OptionName } from './options.ts'
 
 const COLUMNS_MAX = 100
 const EXIT_CODES = 'Exit codes: 0 done; 1 the mesh does not answer, refuses, or has no such value; 2 wrong usage.'

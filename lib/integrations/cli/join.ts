@@ -4,7 +4,7 @@
  */
 import { type Bytes, type Logger, type Mesh, type MeshOptions, seeds } from '../../index.ts'
 import { wholeNumber } from './arguments.ts'
-import { type Call, textLines, WrongUsage } from './call.ts'
+import { type Call, flagOf, type Settings, textLines, WrongUsage } from './call.ts'
 import { joinMesh, sourceOf } from './connect.ts'
 import { interruption, pause } from './interrupt.ts'
 
@@ -21,34 +21,40 @@ interface Service {
 }
 
 /** Reads `us=10.1.0.5:7700,us=10.1.0.6:7700`. */
-export function regionsIn(text: string): NonNullable<MeshOptions['regions']> {
+export function regionsIn(text: string, name: string): NonNullable<MeshOptions['regions']> {
   const regions = new Map<string, ReturnType<typeof seeds>[]>()
   for (const part of text.split(',')) {
     const [, region, address] = /^([^=]+)=(.+)$/.exec(part.trim()) ?? []
     if (region === undefined || address === undefined)
-      throw new WrongUsage(`Expected --regions to be like us=10.1.0.5:7700,us=10.1.0.6:7700, got '${part}'.`)
+      throw new WrongUsage(`Expected ${name} to be like us=10.1.0.5:7700,us=10.1.0.6:7700, got '${part}'.`)
     regions.set(region, [...(regions.get(region) ?? []), seeds(address)])
   }
   return Object.fromEntries(regions)
+}
+
+/** The options of a member that holds keys, except those that `joinMesh` adds. */
+export function memberOptionsOf(settings: Settings): Omit<MeshOptions, 'name'> {
+  const { options, nameOf = flagOf } = settings
+  const { listen, announce, memory, region, regions, 'min-members': minMembers = '1' } = options
+  return {
+    discovery: [sourceOf(settings)],
+    listen,
+    announce: announce?.split(','),
+    memory: memory as Bytes | undefined,
+    minMembers: wholeNumber(nameOf('min-members'), minMembers, 1, MIN_MEMBERS_MAX),
+    region,
+    regions: regions === undefined ? undefined : regionsIn(regions, nameOf('regions'))
+  }
 }
 
 export async function join(call: Call, open?: (mesh: Mesh) => Promise<Service>): Promise<void> {
   const say = (text: string): void => call.show({ lines: textLines([text]), json: text })
   const tell = (_: object, message: string): void => say(message)
   const log: Logger = { debug: () => {}, info: tell, warn: tell, error: tell }
-  const { listen, announce, memory, region, regions, 'min-members': least = '1' } = call.options
-  const minMembers = wholeNumber('min-members', least, 1, MIN_MEMBERS_MAX)
-  const places = { listen, region, regions: regions === undefined ? undefined : regionsIn(regions) }
+  const options = memberOptionsOf(call)
   // Others may hand keys over while this member still joins.
   const interrupted = interruption()
-  const mesh = await joinMesh(call, {
-    discovery: [sourceOf(call)],
-    ...places,
-    announce: announce?.split(','),
-    memory: memory as Bytes | undefined,
-    minMembers,
-    log
-  })
+  const mesh = await joinMesh(call, { ...options, log })
   const address = mesh.members.find(({ self }) => self)?.addresses.join(', ')
   say(`This member of the mesh '${mesh.name}' listens on ${address}. Ctrl-C hands its values over and stops it.`)
   try {

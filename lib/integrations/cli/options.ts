@@ -79,5 +79,10 @@ export const OPTIONS = {
   version: { type: 'boolean', help: 'Print the version of cachemesh.' }
 } as const satisfies Record<string, Option>
 
+/** They say which mesh is meant. */
+export const MESH = ['mesh', 'seeds', 'secret-file', 'insecure'] as const
+/** The options of a member that holds keys. `cachemesh/register` reads them from environment variables. */
+export const JOINING = ['listen', 'announce', 'memory', 'region', 'regions', ...MESH] as const
+
 export type OptionName = keyof typeof OPTIONS
 export type Options = ReturnType<typeof parseArgs<{ options: typeof OPTIONS }>>['values']

@@ -68,9 +68,9 @@ it('reads every key that a cache can have', () => {
 })
 
 it('reads whole numbers within their limits', () => {
-  expect(wholeNumber('members', '5', 2, 9)).toBe(5)
+  expect(wholeNumber('--members', '5', 2, 9)).toBe(5)
   for (const wrong of ['', '1', '10', '2.5', '-3', 'five'])
-    expect(() => wholeNumber('members', wrong, 2, 9), wrong).toThrow(/^Expected --members .* from 2 to 9, got/)
+    expect(() => wholeNumber('--members', wrong, 2, 9), wrong).toThrow(/^Expected --members .* from 2 to 9, got/)
 })
 
 it('reads durations with a unit', () => {

@@ -49,7 +49,7 @@ it('join tells others the addresses of --announce', async () => {
 })
 
 it('join finds each address of other regions', async () => {
-  const regions = regionsIn('us=10.1.0.5:7700, us=10.1.0.6:7700,ap=10.2.0.5:7700')
+  const regions = regionsIn('us=10.1.0.5:7700, us=10.1.0.6:7700,ap=10.2.0.5:7700', '--regions')
   const signal = new AbortController().signal
   const found = Object.entries(regions).map(async ([region, sources]) => {
     const addresses = await Promise.all(
@@ -64,9 +64,9 @@ it('join finds each address of other regions', async () => {
 })
 
 it('join takes a region that has the name of a property of all objects', () => {
-  expect(Object.keys(regionsIn('constructor=10.1.0.5:7700'))).toEqual(['constructor'])
+  expect(Object.keys(regionsIn('constructor=10.1.0.5:7700', '--regions'))).toEqual(['constructor'])
 })
 
 it.each(['10.1.0.5:7700', 'us=', ''])('join refuses the regions "%s"', text => {
-  expect(() => regionsIn(text)).toThrow('like us=10.1.0.5:7700')
+  expect(() => regionsIn(text, '--regions')).toThrow('like us=10.1.0.5:7700')
 })
