@@ -19,6 +19,7 @@ const ESM = join(DIST, 'esm')
 const PROGRAMS = {
   cli: 'integrations/cli/main',
   'data-thread': 'data-thread',
+  'member-program': 'integrations/register/member-program',
   program: 'integrations/redis/scripts/program'
 }
 

@@ -39,6 +39,7 @@ const ENTRIES = [
   ...['index', 'testing', 'data-thread'],
   ...['dashboard/dashboard', 'cli/main', 'health', 'opentelemetry', 'prometheus'].map(name => `integrations/${name}`),
   'integrations/redis/scripts/program',
+  ...['register', 'member-program'].map(name => `integrations/register/${name}`),
   ...[
     'drizzle',
     'keyv',

@@ -51,6 +51,15 @@ describe.each([...NODES, ...[BUN].filter(isThere)])('the installed package, on $
     expect(ran.code).toBe(0)
   })
 
+  it.skipIf(name === BUN.name).for(['--import', '--require'])(
+    'sets REDIS_URL with %s cachemesh/register',
+    async flag => {
+      const env = { CACHEMESH_NAME: 'registered', TMPDIR: consumer.dir }
+      const ran = await run(program, [flag, 'cachemesh/register', 'ping.mjs'], { cwd: consumer.dir, env })
+      expect(ran).toEqual({ code: 0, output: '+OK\r\n+PONG\r\n' })
+    }
+  )
+
   it('can be required, and then is the same module as the imported one', async () => {
     const version = await versionOf(program)
     const ran = await run(program, ['require.cjs'], { cwd: consumer.dir })

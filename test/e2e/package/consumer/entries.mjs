@@ -6,7 +6,8 @@ const { exports } = require('cachemesh/package.json')
 
 for (const path of Object.keys(exports)) {
   const name = path.replace('.', 'cachemesh')
-  if (path === './package.json') continue
+  // `cachemesh/register` exports nothing, and starts a member when it is loaded.
+  if (path === './package.json' || path === './register') continue
   const [imported, required] = [await import(name), require(name)]
   const names = Object.keys(imported)
   if (names.length === 0) throw new Error(`${name} exports nothing`)

@@ -1,0 +1,74 @@
+/** An application that knows Redis and nothing of cachemesh. `register.test.ts` starts it with `cachemesh/register`. */
+import { execFileSync } from 'node:child_process'
+import { once } from 'node:events'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { Worker } from 'node:worker_threads'
+import { Redis } from 'ioredis'
+import { createClient } from 'redis'
+import { obey } from './answers.ts'
+
+const url = process.env.REDIS_URL as string
+const redis = new Redis(url)
+
+/** Long enough that a server which closed at the signal would be gone. */
+async function lastWrite(): Promise<void> {
+  await sleep(500)
+  await redis.incr('shutdowns')
+}
+
+/** The ways in which applications handle a signal. */
+const HANDLERS = {
+  none() {},
+  'exits at once'(signal) {
+    process.on(signal, () => process.exit(3))
+  },
+  'writes, then exits'(signal) {
+    process.once(signal, () => lastWrite().then(() => process.exit(3)))
+  },
+  'writes, then closes its client'(signal) {
+    process.on(signal, async () => {
+      await lastWrite()
+      await redis.quit()
+      process.channel?.unref()
+    })
+  },
+  'writes, then sends the signal again'(signal) {
+    process.on(signal, async function shutDown() {
+      await lastWrite()
+      process.off(signal, shutDown)
+      process.kill(process.pid, signal)
+    })
+  },
+  // As the package signal-exit does.
+  'acts only as the sole listener'(signal) {
+    process.on(signal, function terminate() {
+      if (process.listenerCount(signal) > 1) return
+      process.off(signal, terminate)
+      process.kill(process.pid, signal)
+    })
+  }
+} satisfies Record<string, (signal: NodeJS.Signals) => void>
+
+export type Handler = keyof typeof HANDLERS
+
+const commands = {
+  url: async () => url,
+  handle: async (signal: NodeJS.Signals, handler: Handler) => HANDLERS[handler](signal),
+  write: (keys: string[]) => Promise.all(keys.map(key => redis.set(key, key))),
+  read: (keys: string[]) => redis.mget(keys),
+  async readWithNodeRedis(key: string) {
+    const client = await createClient({ url }).connect()
+    return await client.get(key).finally(() => client.destroy())
+  },
+  async urlOfThread() {
+    const code = "import { parentPort } from 'node:worker_threads'; parentPort.postMessage(process.env.REDIS_URL)"
+    const [inThread] = await once(new Worker(new URL(`data:text/javascript,${code}`)), 'message')
+    return inThread as string
+  },
+  urlOfChild: async () =>
+    execFileSync(process.execPath, [...process.execArgv, '-p', 'process.env.REDIS_URL'], { encoding: 'utf8' }).trim()
+}
+
+export type Commands = typeof commands
+
+obey(commands)
