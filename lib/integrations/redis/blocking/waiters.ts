@@ -13,7 +13,7 @@ import { Hints, hintOf } from './hints.ts'
 
 export const POLL_EVERY_MS = 250
 /** With more lines, each is polled less often. */
-const POLLED_LINES_MAX = 128
+const POLLED_LINES_MAX = 32
 /** Node's timers take no longer delay. It is 24 days, and a longer timeout counts as none. */
 const TIMEOUT_MS_MAX = 2 ** 31 - 1
 /** The memory of an argument beside its bytes, and of its place in a line. */
