@@ -15,7 +15,7 @@ import { bufferOf, type Command, type Held, integerOf, type Outcome, Refusal, ty
 import { countNames, hasName, kindOf, randomParts, removeParts } from './parts.ts'
 import * as sets from './sets.ts'
 import * as sortedSets from './sorted-sets.ts'
-import * as streams from './streams.ts'
+import * as streams from './streams/streams.ts'
 import * as strings from './strings.ts'
 
 /**

@@ -4,7 +4,7 @@ import { memoryOf } from '../../../lib/base/codec/growing-value.ts'
 import { defaultCodec } from '../../../lib/base/codec/values.ts'
 import { LiveValues } from '../../../lib/features/structures/live-values.ts'
 import { run } from '../../../lib/features/structures/run.ts'
-import { entryOf } from '../../../lib/features/structures/stream-entries.ts'
+import { entryOf } from '../../../lib/features/structures/streams/stream-entries.ts'
 import { keyOf, products, times, withProducts } from '../../support/scenario.ts'
 
 const MB = 1024 ** 2

@@ -3,7 +3,7 @@
  *
  *   milliseconds (8 bytes) │ sequence number (8) │ length (4) │ field │ length (4) │ value │ …
  */
-import { bufferOf, type CommandArguments, Refusal, textOf } from './outcome.ts'
+import { bufferOf, type CommandArguments, Refusal, textOf } from '../outcome.ts'
 
 /** The milliseconds in the upper 64 bits, and the sequence number in the lower 64 bits. So ids compare like numbers. */
 export type StreamId = bigint

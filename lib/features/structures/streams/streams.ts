@@ -6,7 +6,7 @@
  * So `XADD` edits only the two ends, as a queue does with a list. The trailer also keeps an empty stream and its last
  * id alive, as in Redis. There are no consumer groups.
  */
-import type { Edit } from '../../base/codec/edits.ts'
+import type { Edit } from '../../../base/codec/edits.ts'
 import {
   type Command,
   type CommandArguments,
@@ -18,9 +18,9 @@ import {
   textOf,
   VALUE_TOO_LARGE,
   wordOf
-} from './outcome.ts'
-import { edited, PARTS_MAX, partsOf, type StreamTrailer } from './parts.ts'
-import { firstPlace } from './ranges.ts'
+} from '../outcome.ts'
+import { edited, PARTS_MAX, partsOf, type StreamTrailer } from '../parts.ts'
+import { firstPlace } from '../ranges.ts'
 import {
   entryOf,
   fieldsOf,
