@@ -138,6 +138,8 @@ function written(
   live: LiveValue | undefined,
   { bytesMax }: Terms
 ): Pick<EncodedOutcome, 'change' | 'live'> {
+  // The codec would write a stream without entries in the plain format, which takes no edits.
+  if (kindOf(value) === 'stream') return whole(value, encodeEdited(value), lifetime, 'first')
   if (value !== undefined) return whole(value, defaultCodec.encode(value, AT), lifetime, 'first')
   const { bytes } = held as HeldBytes
   if (edits === undefined) return { change: { bytes, lifetime }, live }

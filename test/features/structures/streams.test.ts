@@ -82,6 +82,12 @@ describe('a full stream', () => {
   })
 })
 
+it('a stream that begins without entries can be decoded, and remembers its last id', () => {
+  const stream = new StoredStream(MB)
+  stream.apply('XADD', 'MAXLEN', 0, 5, 'a', 1)
+  expect([stream.ids, stream.apply('XADD', '5-*', 'a', 1), stream.ids]).toEqual([[], '5-1', ['5-1']])
+})
+
 it('LIMIT bounds the entries that one command removes', () => {
   expect(new StoredStream(MB, entries(9)).apply('XTRIM', 'MAXLEN', '~', 1, 'LIMIT', 3)).toBe(3)
 })

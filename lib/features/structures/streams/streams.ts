@@ -117,13 +117,13 @@ function optionsOf(given: CommandArguments, command: 'XADD' | 'XTRIM') {
       threshold = thresholdOf(word, given[++at])
     } else break
   }
-  const rest = given.slice(at)
-  if (command === 'XTRIM' && rest.length > 0) throw new Refusal(SYNTAX_ERROR)
+  return { threshold, limit, isApproximate, mayCreate, rest: given.slice(at) }
+}
+
+function capOf({ threshold, limit, isApproximate }: ReturnType<typeof optionsOf>): Cap | undefined {
   if (limit && threshold === undefined) throw badOptions('LIMIT cannot be used without specifying a trimming strategy')
-  if (command === 'XTRIM' && threshold === undefined) throw badOptions('XTRIM must be called with a trimming strategy')
   if (limit !== undefined && !isApproximate) throw badOptions('LIMIT cannot be used without the special ~ option')
-  const cap: Cap | undefined = threshold && { ...threshold, removedMax: limit || Number.POSITIVE_INFINITY }
-  return { cap, mayCreate, rest }
+  return threshold && { ...threshold, removedMax: limit || Number.POSITIVE_INFINITY }
 }
 
 function thresholdOf(word: 'MAXLEN' | 'MINID', given: Buffer | undefined): Omit<Cap, 'removedMax'> {
@@ -150,14 +150,15 @@ function countBeyond(stream: Stream, { lengthMax, idMin, removedMax }: Cap, adde
 
 /** `XADD`. */
 export const addEntry: Command = (given, held, { meshNow, bytesMax }) => {
-  const { cap, mayCreate, rest } = optionsOf(given, 'XADD')
-  const [wanted, ...fields] = rest
+  const options = optionsOf(given, 'XADD')
+  const [wanted, ...fields] = options.rest
   const idAfter = idMakerOf(wanted === undefined ? '*' : textOf(wanted), meshNow)
+  const cap = capOf(options)
   if (fields.length === 0 || fields.length % 2 === 1)
     throw new Refusal("ERR wrong number of arguments for 'xadd' command")
   if (/^0+(-0+)?$/.test(textOf(wanted))) throw new Refusal('ERR The ID specified in XADD must be greater than 0-0')
   const stream = new Stream(held)
-  if (held === undefined && !mayCreate) return { reply: null }
+  if (held === undefined && !options.mayCreate) return { reply: null }
   const id = idAfter(stream.lastId)
   const entry = entryOf(id, fields)
   const spaceBytes = bytesMax - OVERHEAD_BYTES.trailer
@@ -200,9 +201,12 @@ function idMakerOf(text: string, meshNow: number): (last: StreamId) => StreamId 
 
 /** `XTRIM`. */
 export const trim: Command = (given, held) => {
-  const { cap } = optionsOf(given, 'XTRIM')
+  const options = optionsOf(given, 'XTRIM')
+  if (options.rest.length > 0) throw new Refusal(SYNTAX_ERROR)
+  const cap = capOf(options)
+  if (cap === undefined) throw badOptions('XTRIM must be called with a trimming strategy')
   const stream = new Stream(held)
-  const count = countBeyond(stream, cap as Cap)
+  const count = countBeyond(stream, cap)
   return { reply: count, ...(count > 0 && stream.changed([[0, count]], stream.bytesBefore(count))) }
 }
 
