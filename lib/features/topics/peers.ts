@@ -115,6 +115,6 @@ export class Peers {
     peer.sender.giveUp()
     peer.receiver.discard()
     this.#active.delete(id)
-    if (this.#deps.topology.recordOf(id)?.status !== 'left') this.#givenUp.set(id, peer)
+    this.#givenUp.set(id, peer)
   }
 }

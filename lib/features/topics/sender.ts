@@ -76,6 +76,7 @@ export class Sender {
   setTopics(topics: readonly string[]): void {
     if (this.#cursor !== undefined) this.#cursor.topics = new Set(topics)
     this.send()
+    this.#backlog.trim()
   }
 
   listensTo(topic: string): boolean {
