@@ -112,7 +112,14 @@ export default function meshDriver(options: MeshDriverOptions): Driver {
     }
   }
   // A driver with `watch` must report the changes of this process too, because unstorage then does not.
-  if (options.watch) driver.watch = async heard => (await open()).changes.on(change => heard(...change))
+  if (options.watch)
+    driver.watch = async heard => {
+      const { changes } = await open()
+      const unwatch = changes.on(change => heard(...change))
+      // From here on, the other processes send their changes to this one.
+      await changes.flush()
+      return unwatch
+    }
   return driver
 }
 

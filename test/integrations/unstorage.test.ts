@@ -95,7 +95,7 @@ it('shares items between members, and tells watchers in all of them about change
     createStorage().mount('pages', meshDriver({ mesh: t.meshes[index] as Mesh, name: 'pages', watch: true }))
   const [first, second, third] = [storageAt(0), storageAt(1), storageAt(2)]
   const heard: string[] = []
-  for (const storage of [first, third]) await storage.watch((event, key) => heard.push(`${event} ${key}`))
+  for (const storage of [first, third]) await t.until(storage.watch((event, key) => heard.push(`${event} ${key}`)))
   await t.until(first.setItem('pages:home', { title: 'Home' }))
   expect(await t.until(second.getItem('pages:home'))).toEqual({ title: 'Home' })
   await t.run('1s')
