@@ -8,7 +8,7 @@
 import { BATCH_BYTES_MAX, BATCH_PARTS_MAX, type Part, partBytes } from '../../cluster/rpc/topic-messages.ts'
 
 export const BACKLOG_MESSAGES_MAX = 32_768
-export const BACKLOG_BYTES_MAX = 64 * 1024 ** 2
+const BACKLOG_BYTES_MAX = 64 * 1024 ** 2
 
 export interface Published {
   /** Counts all messages of this member, from 0. */

@@ -6,7 +6,7 @@ import type { MessageOf } from '../../cluster/rpc/messages.ts'
 import type { Part } from '../../cluster/rpc/topic-messages.ts'
 
 /** Memory for the incomplete messages of all publishers together. Beyond it, a publisher has to wait for its turn. */
-export const INCOMPLETE_BYTES_MAX = 64 * 1024 ** 2
+const INCOMPLETE_BYTES_MAX = 64 * 1024 ** 2
 
 export interface ReceiverEvents {
   onMessage(topic: string, bytes: Uint8Array): void

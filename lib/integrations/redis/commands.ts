@@ -6,7 +6,7 @@ import { hashOf } from '../server/key-order.ts'
 import type { Use } from '../server/pipeline.ts'
 import { begin, discard, finish, unwatch, watch } from './batches.ts'
 import { popOrWait, readOrWait } from './blocking/reads-and-pops.ts'
-import { describeChannels, publish, subscribe, unsubscribe } from './channel-commands.ts'
+import { describeChannels, publish, subscribe, unsubscribe } from './channels/commands.ts'
 import { authenticate, client, echo, hello, info, ping, quit, select, time, wait } from './clients.ts'
 import {
   combineScores,

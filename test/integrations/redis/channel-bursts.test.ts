@@ -2,7 +2,7 @@
 import { performance } from 'node:perf_hooks'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { expect, it, onTestFinished, vi } from 'vitest'
-import { type ChannelMessage, Channels } from '../../../lib/integrations/redis/channels.ts'
+import { type ChannelMessage, Channels } from '../../../lib/integrations/redis/channels/channels.ts'
 
 const MESSAGE = [Buffer.from('news'), Buffer.alloc(60_000)] as const
 const BURST = 700

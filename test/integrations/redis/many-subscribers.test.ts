@@ -1,7 +1,7 @@
 /** A burst of messages for many clients must not hold up the application. */
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { expect, it, vi } from 'vitest'
-import { Channels } from '../../../lib/integrations/redis/channels.ts'
+import { Channels } from '../../../lib/integrations/redis/channels/channels.ts'
 import type { Written } from '../../../lib/integrations/redis/replies.ts'
 import { Turns } from '../../../lib/integrations/server/turns.ts'
 

@@ -1,7 +1,7 @@
 /** The commands about channels: they check their arguments and shape the replies. `channels.ts` carries the messages. */
-import { checkName, matcherOf } from './glob.ts'
-import { Push, Refusal, type Reply } from './replies.ts'
-import { type Answer, type Request, type Session, type SubscriptionKind, wordOf } from './session.ts'
+import { checkName, matcherOf } from '../glob.ts'
+import { Push, Refusal, type Reply } from '../replies.ts'
+import { type Answer, type Request, type Session, type SubscriptionKind, wordOf } from '../session.ts'
 
 /** The names that one client may have. Each message is compared with all patterns. */
 const NAMES_MAX = { channels: 2 ** 16, shardChannels: 2 ** 16, patterns: 1_024 } as const

@@ -5,10 +5,10 @@
  * topic that only the asking process listens to.
  */
 import { clearInterval, setInterval } from 'node:timers'
-import type { Mesh, Topic } from '../../index.ts'
-import { matcherOf } from './glob.ts'
-import { Refusal } from './replies.ts'
-import type { SubscriptionKind } from './session.ts'
+import type { Mesh, Topic } from '../../../index.ts'
+import { matcherOf } from '../glob.ts'
+import { Refusal } from '../replies.ts'
+import type { SubscriptionKind } from '../session.ts'
 
 const QUESTIONS = 'cachemesh/redis pubsub'
 /** A process that has not answered by then is left out. One that has ended is left out at the next check. */

@@ -7,12 +7,12 @@
  */
 import { performance } from 'node:perf_hooks'
 import { setImmediate as nextTurn } from 'node:timers/promises'
-import type { Topic } from '../../index.ts'
-import { Turns } from '../server/turns.ts'
+import type { Topic } from '../../../index.ts'
+import { Turns } from '../../server/turns.ts'
+import { checkName } from '../glob.ts'
+import { memoryOf, Push, Written } from '../replies.ts'
+import { hasSubscribed, type Session, SUBSCRIPTION_KINDS, type SubscriptionKind } from '../session.ts'
 import type { Census, Counts, Question } from './census.ts'
-import { checkName } from './glob.ts'
-import { memoryOf, Push, Written } from './replies.ts'
-import { hasSubscribed, type Session, SUBSCRIPTION_KINDS, type SubscriptionKind } from './session.ts'
 
 /** After so many bytes, publishers wait until the topic has sent them. Otherwise it would drop the rest of a burst. */
 const FLUSH_EVERY_BYTES = 1024 ** 2
