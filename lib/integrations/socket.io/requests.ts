@@ -55,8 +55,14 @@ export class Requests {
   }
 
   /** Stops waiting for the server in all requests. */
-  async skipAll(server: string): Promise<void> {
+  async skipServer(server: string): Promise<void> {
     await Promise.all([...this.#open.keys()].map(requestId => this.skip(server, requestId)))
+  }
+
+  /** Stops waiting for anybody, because this server receives nothing any more. */
+  async skipAll(): Promise<void> {
+    for (const [requestId, { responded }] of this.#open)
+      for (const server of (await responded).keys()) await this.skip(server, requestId)
   }
 }
 

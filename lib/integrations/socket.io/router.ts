@@ -2,15 +2,13 @@
  * Connects the namespaces of one Socket.IO server with those of the other servers.
  *
  * All namespaces share one topic, so the messages of a server stay in order, and clients may create any number of dynamic
- * namespaces. Servers are counted as a whole, and one that lacks a namespace declines its requests. So the count is right
- * from the moment a namespace is created.
+ * namespaces. The servers are the members that subscribe to this topic, so there are no heartbeats. A server that lacks a
+ * namespace declines its requests, so the count is right from the moment a namespace is created.
  */
-import { randomBytes } from 'node:crypto'
 import type { ClusterMessage, ClusterResponse } from 'socket.io-adapter'
 import type { Member, Mesh, Topic } from '../../index.ts'
 import { byteLengthOf, decode, type Encoded, encode } from './encoding.ts'
 import { Outbox } from './outbox.ts'
-import { Peers } from './peers.ts'
 import { isRequest, type OnResponse, Requests } from './requests.ts'
 
 /** Leaves room for the rest of a batch in one message of a topic. */
@@ -22,47 +20,37 @@ export interface LocalNamespace {
   closeTransports(): void
 }
 
-/** What travels on the topic. Two releases run side by side during a deploy, so extend it and never change it. */
-interface Batch {
-  /** The id of the sending server. */
-  readonly from: string
-  readonly frames: readonly Frame[]
-}
-
-/** A frame without `to` is for all servers. */
+/**
+ * A message of the topic is a list of frames. `to` is the id of a member; a frame without it is for all. Two releases run
+ * side by side during a deploy, so extend this format and never change it.
+ */
 type Frame = { readonly to?: string } & (
   | ({ readonly type: 'message' | 'response' } & Encoded)
   | { readonly type: 'decline'; readonly requestId: string }
-  | { readonly type: 'announce'; readonly known: readonly string[] }
   | { readonly type: 'close' }
 )
 
 export class Router {
-  readonly #id = randomBytes(8).toString('base64url')
   readonly #mesh: Mesh
-  readonly #topic: Topic<Batch>
+  readonly #topic: Topic<readonly Frame[]>
   readonly #namespaces = new Map<string, LocalNamespace>()
   readonly #requests = new Requests()
   readonly #outbox = new Outbox<Frame>(frames => this.#publishBatch(frames))
-  readonly #peers: Peers
   readonly #subscriptions: (() => void)[]
+  /** A member that has just started may not know the subscriptions of the others yet. */
+  readonly #started: Promise<void>
+  #isClosed = false
 
   constructor(mesh: Mesh, name: string) {
     this.#mesh = mesh
     this.#topic = mesh.topic(name)
-    this.#peers = new Peers({
-      mesh,
-      self: this.#id,
-      announce: known => this.#outbox.add({ type: 'announce', known }),
-      onGone: server => void this.#requests.skipAll(server)
-    })
+    if (this.#topic.subscribers().some(({ self }) => self)) throw nameInUse(name)
     this.#subscriptions = [
-      this.#topic.on((batch, member) => this.#receiveBatch(batch, member)),
-      this.#topic.onGap(() => this.#recoverFromGap()),
-      mesh.on('join', () => this.#peers.announce()),
-      mesh.on('leave', ({ id }) => this.#peers.removeMember(id))
+      this.#topic.on((frames, from) => this.#receiveBatch(frames, from)),
+      this.#topic.onGap(() => this.#reconnectClients()),
+      mesh.on('leave', ({ id }) => this.#requests.skipServer(id))
     ]
-    this.#peers.discover()
+    this.#started = this.#topic.flush()
   }
 
   add(name: string, namespace: LocalNamespace): void {
@@ -74,19 +62,19 @@ export class Router {
     if (this.#namespaces.get(name) !== namespace) return
     this.#namespaces.delete(name)
     if (this.#namespaces.size > 0) return
+    this.#isClosed = true
     for (const unsubscribe of this.#subscriptions) unsubscribe()
-    this.#peers.close()
     this.#outbox.add({ type: 'close' })
     this.#outbox.flush()
-    await this.#topic.flush()
+    await Promise.all([this.#requests.skipAll(), this.#topic.flush()])
   }
 
   async serverCount(): Promise<number> {
-    return 1 + (await this.#peers.list()).length
+    return 1 + (await this.#otherServers()).length
   }
 
   publish(message: ClusterMessage, onResponse: OnResponse): void {
-    if (isRequest(message)) this.#requests.open(message, this.#peers.list(), onResponse)
+    if (isRequest(message)) this.#requests.open(message, this.#otherServers(), onResponse)
     this.#send({ type: 'message' }, message)
   }
 
@@ -99,10 +87,15 @@ export class Router {
     this.#mesh.warn('CACHEMESH_SOCKET_IO_UNSENT', `Socket.IO could not send a message: ${reason}`, 'unsent')
   }
 
+  async #otherServers(): Promise<string[]> {
+    await this.#started
+    return this.#isClosed ? [] : this.#topic.subscribers().flatMap(({ id, self }) => (self ? [] : [id]))
+  }
+
   #send(header: { type: 'message' | 'response'; to?: string }, message: ClusterMessage | ClusterResponse): void {
     try {
       // The receiver addresses its response to `uid`.
-      const encoded = encode({ ...message, uid: this.#id })
+      const encoded = encode({ ...message, uid: this.#mesh.id })
       const bytes = byteLengthOf(encoded)
       if (bytes > MESSAGE_BYTES_MAX) throw tooLarge(bytes)
       this.#outbox.add({ ...header, ...encoded }, bytes)
@@ -113,20 +106,19 @@ export class Router {
 
   #publishBatch(frames: readonly Frame[]): void {
     try {
-      this.#topic.publish({ from: this.#id, frames })
+      this.#topic.publish(frames)
     } catch (error) {
       this.reportUnsent(error)
     }
   }
 
   /** If a listener of the application throws, the other frames are still delivered, and the mesh logs the error. */
-  #receiveBatch({ from, frames }: Batch, member: Member): Promise<unknown> | undefined {
-    if (from === this.#id) return undefined
-    return Promise.all(frames.map(frame => this.#receive(frame, from, member)))
+  #receiveBatch(frames: readonly Frame[], from: Member): Promise<unknown> | undefined {
+    return from.self ? undefined : Promise.all(frames.map(frame => this.#receive(frame, from.id)))
   }
 
-  async #receive(frame: Frame, from: string, member: Member): Promise<void> {
-    if (frame.to !== undefined && frame.to !== this.#id) return
+  async #receive(frame: Frame, from: string): Promise<void> {
+    if (frame.to !== undefined && frame.to !== this.#mesh.id) return
     switch (frame.type) {
       case 'message':
         return this.#deliver(decode(frame) as ClusterMessage)
@@ -134,10 +126,8 @@ export class Router {
         return this.#requests.receive(from, decode(frame) as ClusterResponse)
       case 'decline':
         return this.#requests.skip(from, frame.requestId)
-      case 'announce':
-        return this.#peers.onAnnouncement(from, member.id, frame.known)
       case 'close':
-        return this.#peers.remove(from)
+        return this.#requests.skipServer(from)
     }
   }
 
@@ -148,12 +138,8 @@ export class Router {
       this.#outbox.add({ type: 'decline', to: message.uid, requestId: message.data.requestId })
   }
 
-  /**
-   * A client cannot know that it has missed a message, but applications reload their state after a reconnect. The lost
-   * messages may also have told of servers that have started or closed.
-   */
-  #recoverFromGap(): void {
-    this.#peers.discover()
+  /** A client cannot know that it has missed a message, but applications reload their state after a reconnect. */
+  #reconnectClients(): void {
     this.#mesh.warn('CACHEMESH_SOCKET_IO_GAP', GAP)
     for (const namespace of this.#namespaces.values()) namespace.closeTransports()
   }
@@ -165,5 +151,11 @@ const GAP =
 function tooLarge(bytes: number): RangeError {
   return new RangeError(
     `Expected at most ${MESSAGE_BYTES_MAX} bytes for other servers, got ${bytes}. Put the data into a cache, and emit its key.`
+  )
+}
+
+function nameInUse(name: string): TypeError {
+  return new TypeError(
+    `Expected one Socket.IO server for the topic '${name}' in this process, but the topic has a listener already. Close the other server first, or write createAdapter(mesh, { name: 'another' }).`
   )
 }

@@ -216,14 +216,17 @@ describe('requests', () => {
     expect(await countOf(a)).toBe(1)
   })
 
-  it('end with the local sockets if their server closes', async () => {
-    const [a] = await startThree()
+  it('end without an error if their own server closes', async () => {
+    const [a, b] = await startThree()
     const fetched = new Promise(resolve =>
       a.on('connection', socket => socket.on('disconnect', () => resolve(a.fetchSockets())))
     )
     await connect(a)
+    const asked = new Promise(resolve => b.on('who', resolve))
+    const pending = a.serverSideEmitWithAck('who')
+    await asked
     await a.close()
-    expect(await fetched).toEqual([])
+    expect([await fetched, await pending]).toEqual([[], []])
   })
 })
 
@@ -284,8 +287,10 @@ it('a server whose member has left warns, and still serves its own clients', asy
   expect(warnings()).toContainEqual(expect.stringMatching(/^CACHEMESH_SOCKET_IO_UNSENT /))
 })
 
-it('refuses connection state recovery, and the promise of a mesh', () => {
+it('refuses connection state recovery, a second server of one name, and the promise of a mesh', () => {
   const adapter = createAdapter(meshes[0])
   expect(() => new Server({ adapter, connectionStateRecovery: {} })).toThrow('without connectionStateRecovery')
+  createIo(meshes[0])
+  expect(() => new Server({ adapter })).toThrow("Expected one Socket.IO server for the topic 'socket.io'")
   expect(() => createAdapter(Promise.resolve(meshes[0]) as never)).toThrow('Expected a mesh, got a promise')
 })
