@@ -20,7 +20,7 @@ const REDIS_SERVER = '/usr/bin/redis-server'
 const OWN = 'cachemesh/socket.io'
 const [PUBSUB, STREAMS] = ['@socket.io/redis-adapter', '@socket.io/redis-streams-adapter']
 const LARGE_BYTES = 900_000
-const CHAT_PAUSE_MS = 20
+const CHAT_PAUSE_MS = 50
 
 const consumer = new Consumer()
 
@@ -34,7 +34,9 @@ afterAll(() => consumer.end())
 it.concurrent.for([
   [PUBSUB, 'redis-server'],
   [STREAMS, 'redis-server'],
-  [OWN, 'the mesh']
+  [OWN, 'the mesh'],
+  [PUBSUB, 'the mesh'],
+  [STREAMS, 'the mesh']
 ] as const)('%s over %s answers through a crash and a rolling restart', async ([adapter, backend], context) => {
   const isRedis = backend === 'redis-server'
   context.skip(isRedis && !existsSync(REDIS_SERVER), `there is no ${REDIS_SERVER}: install the package redis-server`)
@@ -83,7 +85,7 @@ async function expectAnswers(servers: readonly ChatServer[]): Promise<void> {
   for (const server of servers) {
     expect((await server.call<number[]>('sockets', [])).sort()).toEqual(pids)
     expect((await server.call<unknown[]>('acks', 'ping')).sort()).toEqual(pids.map(pid => [pid, 'ping']))
-    expect((await server.call<number[]>('servers')).sort()).toEqual(pids.filter(pid => pid !== server.pid))
+    expect((await server.askServers()).sort()).toEqual(pids.filter(pid => pid !== server.pid))
   }
 
   const [first, last] = [servers[0] as ChatServer, servers.at(-1) as ChatServer]
@@ -103,6 +105,7 @@ async function untilConnected(servers: readonly ChatServer[]): Promise<void> {
     const note = uniqueName()
     await until(`process ${server.pid} counts and reaches ${servers.length} servers`, async () => {
       await server.call('emit', 'note', note)
+      await sleep(CHAT_PAUSE_MS)
       return (await server.call('count')) === servers.length && servers.every(({ notes }) => notes.includes(note))
     })
   }
@@ -131,8 +134,8 @@ async function expectNoLoss(servers: readonly ChatServer[], work: () => Promise<
       sent.push(`${prefix} ${sent.length}`)
       await sender.call('emit', 'note', sent.at(-1))
       await sleep(CHAT_PAUSE_MS)
+      await until(`all have ${sent.at(-1)}`, () => servers.every(({ notes }) => notes.includes(sent.at(-1))))
     }
-    await until('all have the last number', () => servers.every(({ notes }) => notes.includes(sent.at(-1))))
     for (const { notes } of servers)
       expect(notes.filter(note => typeof note === 'string' && note.startsWith(prefix))).toEqual(sent)
   }
@@ -173,6 +176,14 @@ class ChatServer {
     const { value, error } = await calling.catch(({ message }) => ({ error: message }))
     if (error !== undefined) throw new Error(`'${name}' failed in process ${this.pid}: ${error}\n${this.stderr}`)
     return value
+  }
+
+  /** Socket.IO gives this call a fixed timeout of 5 s, which a busy machine may exceed. */
+  async askServers(attempts = 5): Promise<number[]> {
+    return this.call<number[]>('servers').catch(error => {
+      if (attempts === 1 || !error.message.includes('timeout reached')) throw error
+      return this.askServers(attempts - 1)
+    })
   }
 
   async stop(signal: 'SIGKILL' | 'SIGTERM'): Promise<void> {
