@@ -175,6 +175,12 @@ describe('a script', () => {
     expect(warnings).not.toContainEqual(expect.stringContaining('mistake'))
   })
 
+  it('may select the database of its connection, and no other', async () => {
+    expect(await runOn('selected', "return redis.call('SELECT', tonumber(ARGV[1]))", 0)).toBe('OK')
+    await expect(runOn('selected', "return redis.call('SELECT', 1)")).rejects.toThrow(/database of its connection/)
+    await expect(runOn('selected', "return redis.call('SELECT', 16)")).rejects.toThrow(/out of range/)
+  })
+
   it('is text, and no compiled program', async () => {
     const compiled = await redis.callBuffer('EVAL', 'return string.dump(function() return 1 end)', 0)
     await expect(redis.call('EVAL', compiled as Buffer, 0)).rejects.toThrow(/attempt to load a binary chunk/)

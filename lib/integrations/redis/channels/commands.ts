@@ -1,6 +1,6 @@
 /** The commands about channels: they check their arguments and shape the replies. `channels.ts` carries the messages. */
 import { checkName, matcherOf } from '../glob.ts'
-import { Push, Refusal, type Reply } from '../replies.ts'
+import { Push, Refusal, type Reply, Unsupported } from '../replies.ts'
 import { type Answer, type Request, type Session, type SubscriptionKind, wordOf } from '../session.ts'
 
 /** The names that one client may have. Each message is compared with all patterns. */
@@ -67,12 +67,12 @@ function kindOf(command: string): SubscriptionKind {
 function checkLimits(session: Session, kind: SubscriptionKind, names: Request): void {
   if (session[kind].size + names.length > NAMES_MAX[kind]) {
     const what = kind === 'patterns' ? kind : 'channels'
-    throw new Refusal(`ERR a client may have ${NAMES_MAX[kind]} ${what}. Use another connection for more.`)
+    throw new Unsupported(`ERR a client may have ${NAMES_MAX[kind]} ${what}. Use another connection for more.`)
   }
   names.forEach(checkName)
   const patterns = kind === 'patterns' ? [...session.patterns.keys(), ...names] : []
   if (patterns.reduce((sum, { length }) => sum + length, 0) > PATTERNS_BYTES_MAX)
-    throw new Refusal(
+    throw new Unsupported(
       `ERR the patterns of a client may have ${PATTERNS_BYTES_MAX} bytes. Use another connection for more.`
     )
 }

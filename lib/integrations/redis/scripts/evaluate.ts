@@ -2,7 +2,7 @@
 import type { CommandName, RunCommand, Version } from '../../../index.ts'
 import { filledKeyOf } from '../blocking/hints.ts'
 import { keysOfBlocking, tryInTransaction } from '../blocking/reads-and-pops.ts'
-import { time } from '../clients.ts'
+import { databaseOf, time } from '../clients.ts'
 import { keyOf } from '../keys.ts'
 import { loggable, OK, type Protocol, Refusal, type Reply, refusalOf, severalKeys, Unsupported } from '../replies.ts'
 import { type Answer, integerOf, type Request, type Session, wordOf } from '../session.ts'
@@ -23,12 +23,25 @@ export async function evaluate(session: Session, [command, source, count, ...res
   const [keys, given] = [rest.slice(0, keyCount), rest.slice(keyCount)]
   const [key] = keys
   // A script gets a refusal as a value of Lua, and may ignore it.
-  const interpret = (call: CallCommand) => scripts.run(script, keys, given, words => session.reported(call(words)))
+  const interpret = (call: CallCommand) =>
+    scripts.run(script, keys, given, words =>
+      session.reported(wordOf(words[0]) === 'SELECT' ? select(session, words) : call(words))
+    )
   if (key === undefined) return interpret(noCommands)
   // Scripts get replies in the types of RESP 2.
   return transactOn(session, key, 2, (call, run) =>
     script.known === undefined ? interpret(call) : script.known(run, given)
   )
+}
+
+/** `@sesamecare-oss/redlock`, which Hocuspocus uses, begins each script with `SELECT`. */
+function select(session: Session, [, number]: Request): Reply {
+  try {
+    if (databaseOf(session, number) === session.cache) return OK
+    return new Unsupported('ERR a script can select only the database of its connection')
+  } catch (error) {
+    return refusalOf(error)
+  }
 }
 
 /** Runs `work` in a transaction on this key. `call` takes the commands of a client, and `run` those of `apply`. */
