@@ -115,7 +115,9 @@ describe('the source code', () => {
 
   it('every file except the entries is imported by another one', () => {
     const used = new Set(files.flatMap(importsOf))
-    expect(files.filter(file => !used.has(file) && !ENTRIES.includes(file))).toEqual([])
+    // The compiler finds the types of another package without an import.
+    const modules = files.filter(file => !file.endsWith('.d.ts'))
+    expect(modules.filter(file => !used.has(file) && !ENTRIES.includes(file))).toEqual([])
   })
 
   it('integrations use only what applications may use', () => {

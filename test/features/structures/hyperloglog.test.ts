@@ -17,16 +17,12 @@ const forged = (encoding: number, body: Iterable<number>): Buffer =>
   Buffer.from([...Buffer.from('HYLL'), encoding, ...Buffer.alloc(11), ...body])
 
 describe('a HyperLogLog', () => {
-  it.each([100, 3_000, 40_000, 100_000])(
-    'has a standard error below 1 %% for %i elements',
-    { tags: ['long'] },
-    size => {
-      const errors = times(40, trial => countOf(sketchOf(visitors(size, trial * size))) / size - 1)
-      const standardError = Math.sqrt(errors.reduce((sum, error) => sum + error ** 2, 0) / errors.length)
-      console.log(`the standard error for ${size} elements is ${(100 * standardError).toFixed(2)} %`)
-      expect(standardError).toBeLessThan(0.01)
-    }
-  )
+  it.each([100, 3_000, 40_000, 100_000])('of %i elements has a standard error below 0.01', { tags: ['long'] }, size => {
+    const errors = times(40, trial => countOf(sketchOf(visitors(size, trial * size))) / size - 1)
+    const standardError = Math.sqrt(errors.reduce((sum, error) => sum + error ** 2, 0) / errors.length)
+    console.log(`the standard error for ${size} elements is ${(100 * standardError).toFixed(2)} %`)
+    expect(standardError).toBeLessThan(0.01)
+  })
 
   it.each([
     [0, 18],
