@@ -24,8 +24,8 @@ const EDITS: readonly Edit[] = [
   ['cluster/rpc/messages.js', "'report') },", "'report'), release: since(2, text(9, 'release'), '1.0') },"],
   [
     'cluster/rpc/messages.js',
-    '...NEAR_LAYOUTS\n',
-    "...NEAR_LAYOUTS, greet: {}, greeted: { words: text(9, 'words') }\n"
+    'export const MESSAGE_TYPES',
+    "Object.assign(LAYOUTS, { greet: {}, greeted: { words: text(9, 'words') } });\nexport const MESSAGE_TYPES"
   ],
   ['cache/client/member-reports.js', "type: 'reported', json }", "type: 'reported', json, release: '1.1' }"],
   [

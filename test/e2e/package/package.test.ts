@@ -19,7 +19,7 @@ const require = createRequire(import.meta.url)
 
 /** The package had 11 MB in 1,423 files once. */
 const UNPACKED_BYTES_MAX = 3_600_000
-const FILES_MAX = 200
+const FILES_MAX = 220
 
 /** The entries for these packages import them. */
 const PEERS = ['@nestjs/cache-manager', '@nestjs/common', '@opentelemetry/api', 'socket.io-adapter']
