@@ -13,7 +13,7 @@ search: false
 `
 
 const START_LINKS = `
-[Getting started](lib/docs/guides/start.md) [See it running](/running) [Is it for you?](README.md#is-it-for-you)
+[Getting started](lib/docs/start/getting-started.md) [See it running](/running) [Is it for you?](README.md#is-it-for-you)
 `
 
 export default {

@@ -1,6 +1,6 @@
 /**
  * How much memory a process with a full member takes, without its application. This is the formula of the sizing guide
- * (`docs/guides/sizing.md`). Its numbers are measured, and `npm run bench -- rss` checks them.
+ * (`docs/operations/sizing.md`). Its numbers are measured, and `npm run bench -- rss` checks them.
  */
 
 const MB = 1024 ** 2

@@ -33,7 +33,7 @@ async function open(port: number): Promise<ChildProcess> {
 }
 
 it('the shop of the page keeps one price in two processes, and its values when one of them exits', async () => {
-  const page = readFileSync(join(ROOT, 'lib/docs/guides/shop.md'), 'utf8')
+  const page = readFileSync(join(ROOT, 'lib/docs/start/shop.md'), 'utf8')
   mkdirSync(DIR, { recursive: true })
   writeFileSync(join(DIR, 'shop.mjs'), /```js\n([\s\S]*?)```/.exec(page)?.[1] ?? '')
   const port = await freePorts(2)

@@ -65,5 +65,5 @@ it('lets the application go on after the mesh has left', async () => {
 it('is the driver that the guide shows', () => {
   const read = (path: string) => readFileSync(resolve(ROOT, path), 'utf8')
   const driver = /export (function[\s\S]*)/.exec(read('test/integrations/bentocache-driver.ts'))?.[1]
-  expect(read('lib/docs/guides/with-others.md')).toContain(driver)
+  expect(read('lib/docs/integrations/others.md')).toContain(driver)
 })

@@ -14,8 +14,8 @@ import { cluster } from '../../lib/testing.ts'
 import { pagesOf } from '../support/pages.ts'
 
 const ROOT = resolve(import.meta.dirname, '../..')
-const DEPLOY = 'lib/docs/guides/deploy.md'
-const GUIDE = 'lib/docs/guides/kubernetes.md'
+const DEPLOY = 'lib/docs/operations/deploy.md'
+const GUIDE = 'lib/docs/operations/kubernetes.md'
 /** `createMesh` looks for others and waits for them with `persist`. */
 const CREATE_MESH_SECONDS_MAX = 15
 /** For the last requests, before `leave` begins. */

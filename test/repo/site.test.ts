@@ -38,7 +38,7 @@ function build(...args: readonly string[]) {
 }
 
 const guides = pagesOf(ROOT)
-  .filter(page => /\/(guides|reference)\//.test(page))
+  .filter(page => /^lib\/docs\/.+\//.test(page))
   .map(page => page.replace('lib/docs/', '').replace('.md', ''))
 
 it('has a page for each guide, and the search finds it', () => {
@@ -57,7 +57,7 @@ it('refuses a link to a heading, a page or a picture that does not exist', async
   const check = (): void => checkLinks?.(folder, BASE)
   expect(check).not.toThrow()
   const links = [
-    `<a href="${BASE}guides/start.html#nowhere">`,
+    `<a href="${BASE}start/getting-started.html#nowhere">`,
     '<a class="x" href="nowhere.html">',
     '<img src="/x.svg">'
   ]
@@ -102,7 +102,7 @@ describe.skipIf(isMissing)('in a browser', () => {
   }
 
   it('fits large and small screens, light and dark', async () => {
-    for (const name of ['index', 'guides/start', 'reference/benchmarks', 'running']) {
+    for (const name of ['index', 'start/getting-started', 'reference/benchmarks', 'running']) {
       for (const [width, scheme] of SCREENS) {
         const page = await open(name, width, scheme)
         if (name === 'running') await page.frameLocator('iframe').getByText('5 processes share').waitFor()
@@ -119,7 +119,7 @@ describe.skipIf(isMissing)('in a browser', () => {
     await page.getByRole('button', { name: 'Search' }).click()
     await page.getByRole('searchbox').fill('kubernetes')
     await page.getByRole('option', { name: 'Deployment' }).first().click()
-    await page.waitForURL(/guides\/deploy/)
+    await page.waitForURL(/operations\/deploy/)
     await page.close()
   })
 

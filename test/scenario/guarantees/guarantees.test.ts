@@ -1,5 +1,5 @@
 /**
- * The table "One fault at a time" of `lib/docs/reference/guarantees.md`, with one test for each row. A row injects its fault
+ * The table "One fault at a time" of `lib/docs/concepts/consistency.md`, with one test for each row. A row injects its fault
  * under the workload, and names the harm that its cells admit. Any other harm fails the test.
  */
 import { readFileSync } from 'node:fs'
@@ -131,7 +131,7 @@ const ROWS: readonly Row[] = [
 
 describe('one fault at a time', () => {
   it('has a test for each row of the page', () => {
-    const page = readFileSync(new URL('../../../lib/docs/reference/guarantees.md', import.meta.url), 'utf8')
+    const page = readFileSync(new URL('../../../lib/docs/concepts/consistency.md', import.meta.url), 'utf8')
     const section = page.split(/^## /m).find(text => text.startsWith('One fault at a time')) ?? ''
     const faults = [...section.matchAll(/^\| \*\*(.+?)\*\* \|/gm)].map(([, fault]) => fault)
     expect(faults).toEqual(ROWS.map(({ fault }) => fault))
