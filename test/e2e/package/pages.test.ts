@@ -21,6 +21,7 @@ const BLOCKS_DIR = join(ROOT, '.artifacts/pages')
 const END_MS_MAX = 90_000
 /** Most of a program's time is spent waiting for its mesh. */
 const PROGRAMS_AT_ONCE = 4
+const GETTING_STARTED = 'lib/docs/start/getting-started.md'
 
 const SURROUNDINGS = `
 declare global {
@@ -57,6 +58,9 @@ globalThis.app = {
 }
 `
 
+/** The example of the README neither prints its result nor leaves the mesh. */
+const README_END = `console.log(product.name) // Product 42\nawait mesh.leave()\n`
+
 interface Block {
   readonly page: string
   readonly line: number
@@ -69,7 +73,7 @@ const blocks: Block[] = pagesOf(ROOT).flatMap(page => {
   return [...text.matchAll(/^```ts(.*)\n([\s\S]*?)^```/gm)].map(match => ({
     page,
     line: text.slice(0, match.index).split('\n').length,
-    code: match[2] as string,
+    code: `${match[2]}${page === 'README.md' ? README_END : ''}`,
     runs: !(match[1] as string).includes('no-run')
   }))
 })
@@ -125,8 +129,8 @@ describe('the code on the pages', () => {
     expect(run).not.toThrow()
   })
 
-  it('serves a request and exits on SIGTERM behind a busy proxy and with an open timer, in the first block', async () => {
-    const program = start(0)
+  it('serves a request and exits on SIGTERM behind a busy proxy and with an open timer, in the first server', async () => {
+    const program = start(blocks.findIndex(({ page, code }) => page === GETTING_STARTED && code.includes('app.listen')))
     const served = await program.line('served')
     expect(served).toBe('served {"id":"42","name":"Product 42"}')
     program.child.kill('SIGTERM')
@@ -134,7 +138,7 @@ describe('the code on the pages', () => {
   })
 
   it('runs to its end, and prints what its comments say', async () => {
-    const queue = [...blocks.keys()].slice(1).filter(i => blocks[i]?.runs)
+    const queue = [...blocks.keys()].filter(i => blocks[i]?.runs)
     const work = async (): Promise<void> => {
       for (let i = queue.shift(); i !== undefined; i = queue.shift()) await runToItsEnd(i)
     }
