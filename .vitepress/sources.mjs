@@ -14,8 +14,6 @@ const PROJECT = {
   'CHANGELOG.md': 'project/changelog',
   'CONTRIBUTING.md': 'project/contributing',
   'lib/README.md': 'project/map',
-  'lib/PROTOCOL.md': 'project/protocol',
-  'lib/DECISIONS.md': 'project/decisions',
   'test/sim/README.md': 'project/simulator'
 }
 

@@ -4,17 +4,25 @@ import { join, relative, resolve } from 'node:path'
 import { expect, it } from 'vitest'
 
 const ROOT = resolve(import.meta.dirname, '../..')
-const RULES = join(ROOT, 'lib/PROTOCOL.md')
+const INTERNALS = join(ROOT, 'lib/docs/internals')
 
 /** One id or more, also where a comment goes on in the next line. */
 const CITATION = /\bPROTOCOL(?:'s)?[\s*/]+([A-Z]\d+\b(?:(?:,|[\s*/]+and\b)[\s*/]+[A-Z]\d+\b)*)/g
 
-const rules = readFileSync(RULES, 'utf8')
-const ids = [...rules.matchAll(/^### ([A-Z]\d+) \S/gm)].map(heading => heading[1] as string)
+const pages = readdirSync(INTERNALS).map(name => ({ name, text: readFileSync(join(INTERNALS, name), 'utf8') }))
+const chapters = pages.filter(({ text }) => rulesIn(text).length > 0)
+const ids = chapters.flatMap(({ text }) => rulesIn(text))
 
 it('has one heading for each rule', () => {
   expect(ids.filter((id, at) => ids.indexOf(id) !== at)).toEqual([])
-  expect(rules.match(/^### /gm)).toHaveLength(ids.length)
+  expect(chapters.flatMap(({ text }) => text.match(/^## /gm))).toHaveLength(ids.length)
+})
+
+it('has each rule on the page that the index names for its letter', () => {
+  const index = readFileSync(join(INTERNALS, 'index.md'), 'utf8')
+  const rows = [...index.matchAll(/^\| ([A-Z]) \| \[.+?\]\((.+?)\)/gm)].map(([, letter, name]) => `${letter} ${name}`)
+  const found = chapters.flatMap(({ name, text }) => rulesIn(text).map(id => `${id[0]} ${name}`))
+  expect(new Set(found)).toEqual(new Set(rows))
 })
 
 it('has a rule for each id that code, tests and pages cite', () => {
@@ -24,7 +32,7 @@ it('has a rule for each id that code, tests and pages cite', () => {
 })
 
 it('refers to no rule that does not exist', () => {
-  const named = [...rules.matchAll(/\b[CFMNQRST]\d+\b/g)].map(([id]) => id)
+  const named = pages.flatMap(({ text }) => text.match(/\b[CDFMNPQRSTU]\d+\b/g) ?? [])
   expect(named.filter(id => !ids.includes(id))).toEqual([])
 })
 
@@ -32,17 +40,19 @@ it('finds every id of a citation', () => {
   expect(idsIn("PROTOCOL's Q1, Q2 and T3; PROTOCOL\n * N2), LINK_PROTOCOL F1")).toEqual(['Q1', 'Q2', 'T3', 'N2'])
 })
 
+function rulesIn(page: string): string[] {
+  return [...page.matchAll(/^## ([A-Z]\d+) \S/gm)].map(heading => heading[1] as string)
+}
+
 function citations(): { file: string; id: string }[] {
-  const pages = readdirSync(join(ROOT, 'lib')).filter(name => name.endsWith('.md'))
-  const files = [...pages.map(name => join(ROOT, 'lib', name)), ...sources('lib'), ...sources('test')]
-  return files
-    .filter(file => file !== RULES && file !== import.meta.filename)
+  return [...sources('lib'), ...sources('test')]
+    .filter(file => file !== import.meta.filename)
     .flatMap(file => idsIn(readFileSync(file, 'utf8')).map(id => ({ file: relative(ROOT, file), id })))
 }
 
 function sources(folder: string): string[] {
   return readdirSync(join(ROOT, folder), { recursive: true, encoding: 'utf8' })
-    .filter(name => name.endsWith('.ts'))
+    .filter(name => /\.(ts|md)$/.test(name))
     .map(name => join(ROOT, folder, name))
 }
 
