@@ -160,11 +160,11 @@ describe.skipIf(isMissing)('the dashboard', () => {
     // The keyboard goes on from where the pointer was last.
     await page.locator('h1').click()
     const order: string[] = []
-    for (let i = 0; i < 7; i++) {
+    for (let i = 0; i < 8; i++) {
       await page.keyboard.press('Tab')
       order.push(await page.evaluate('document.activeElement.id || document.activeElement.textContent'))
     }
-    expect(order).toEqual([READERS, 'Pull the plug', 'events', 'members', 'key-cache', 'key-key', 'Explain'])
+    expect(order).toEqual([READERS, 'Pull the plug', 'events', 'members', 'caches', 'key-cache', 'key-key', 'Explain'])
   })
 
   it('is readable in light and dark, on wide and narrow screens', async () => {
