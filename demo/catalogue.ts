@@ -1,6 +1,9 @@
 /** The products of the shop, as its database, its processes and its visitors know them. */
 
 export const PRODUCTS = 5_000
+const BESTSELLERS = 12
+const MATERIALS = ['Oak', 'Linen', 'Copper', 'Glass', 'Steel', 'Paper', 'Wool', 'Cork', 'Clay', 'Silk']
+const KINDS = ['lamp', 'desk', 'chair', 'vase', 'clock', 'shelf', 'bowl']
 
 export interface Product {
   readonly id: string
@@ -13,6 +16,14 @@ export interface Product {
 export interface ProductPage {
   readonly product: Product
   readonly bestsellers: readonly (Product | null)[]
+}
+
+/** Products with a small number sell best. */
+export function newProduct(number: number): Product {
+  const kind = number % KINDS.length
+  const bestsellers = Array.from({ length: BESTSELLERS }, (_, i) => String(kind + (i + 1) * KINDS.length))
+  const name = `${MATERIALS[number % MATERIALS.length]} ${KINDS[kind]} ${number}`
+  return { id: String(number), name, priceCents: 500 + Math.floor(Math.random() * 20_000), bestsellers }
 }
 
 /** Returns a product id as buyers choose it. Few products are popular and most are not, by Zipf's law. */

@@ -7,14 +7,11 @@
 import { createServer, type IncomingMessage } from 'node:http'
 import { json } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { PRODUCTS, type Product } from './catalogue.ts'
+import { newProduct, PRODUCTS, type Product } from './catalogue.ts'
 import { announce } from './child.ts'
 import { startPostgres } from './pglite.ts'
 
 const CALL_MS = 20
-const BESTSELLERS = 12
-const MATERIALS = ['Oak', 'Linen', 'Copper', 'Glass', 'Steel', 'Paper', 'Wool', 'Cork', 'Clay', 'Silk']
-const KINDS = ['lamp', 'desk', 'chair', 'vase', 'clock', 'shelf', 'bowl']
 const READ = 'SELECT id, name, price_cents AS "priceCents", bestsellers FROM products WHERE id = $1'
 const CHANGE_PRICE = 'UPDATE products SET price_cents = $2 WHERE id = $1'
 
@@ -63,12 +60,4 @@ async function changePrice(id: string, priceCents: number): Promise<void> {
 /** Returns how often a product was asked for. Without an id, it returns the number of all calls. */
 function countCalls(id: string): number {
   return id === '' ? [...calls.values()].reduce((sum, count) => sum + count, 0) : (calls.get(id) ?? 0)
-}
-
-/** Products with a small number sell best. */
-function newProduct(number: number): Product {
-  const kind = number % KINDS.length
-  const bestsellers = Array.from({ length: BESTSELLERS }, (_, i) => String(kind + (i + 1) * KINDS.length))
-  const name = `${MATERIALS[number % MATERIALS.length]} ${KINDS[kind]} ${number}`
-  return { id: String(number), name, priceCents: 500 + Math.floor(Math.random() * 20_000), bestsellers }
 }

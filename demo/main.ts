@@ -22,7 +22,7 @@ import { createMesh, type Member } from 'cachemesh'
 import { type Action, type Dashboard, dashboard } from 'cachemesh/dashboard'
 import type { DemoOptions } from '../lib/integrations/cli/demo.ts'
 import { Visitors } from './load.ts'
-import { Counter, describe } from './metrics.ts'
+import { Counter, describe, NO_METRICS } from './metrics.ts'
 import { DemoError, start } from './processes.ts'
 import { Scenario } from './scenario.ts'
 import { Shops } from './shops.ts'
@@ -105,7 +105,7 @@ function pageOf(server: Server): (page: Dashboard) => void {
 /** Prints the metrics every few seconds. After the given time, returns those of the whole run. */
 async function printMetrics(counter: Counter, seconds: number): Promise<string> {
   const endsAtMs = performance.now() + seconds * 1_000
-  let before = { reads: 0, calls: 0 }
+  let before = NO_METRICS
   for (let leftMs = seconds * 1_000; leftMs > 0; leftMs = endsAtMs - performance.now()) {
     await sleep(Math.min(LINE_MS, leftMs))
     try {

@@ -4,8 +4,12 @@ import { ask } from './ask.ts'
 
 export interface Metrics {
   readonly reads: number
+  /** The reads that needed no network: from a near copy, or from the keys that the process stores itself. */
+  readonly readsInProcess: number
   readonly calls: number
 }
+
+export const NO_METRICS: Metrics = { reads: 0, readsInProcess: 0, calls: 0 }
 
 /** Returns how often the database was asked for this product, or without an id, for any. */
 export function countCalls(databaseUrl: string, id = ''): Promise<number> {
@@ -31,16 +35,25 @@ export class Counter {
     // This process has no reads of its own.
     if (members.length < 2)
       throw new Error('no process of the shop has answered. All of them start, or this machine is very busy')
-    const reads = [...this.#reads.values()]
-      .flatMap(reads => Object.values(reads))
-      .reduce((sum, count) => sum + count, 0)
-    return { reads, calls }
+    const all = [...this.#reads.values()]
+    return {
+      reads: sum(all.flatMap(reads => Object.values(reads))),
+      readsInProcess: sum(all.map(({ near, local }) => near + local)),
+      calls
+    }
   }
 }
 
 /** Formats the metrics in one line. With `before`, it is about the time since then. */
-export function describe(now: Metrics, before: Metrics = { reads: 0, calls: 0 }): string {
-  return `${counted(now.reads - before.reads, 'read')}, ${counted(now.calls - before.calls, 'database call')}`
+export function describe(now: Metrics, before = NO_METRICS): string {
+  const reads = now.reads - before.reads
+  const percent = Math.floor((100 * (now.readsInProcess - before.readsInProcess)) / reads)
+  const share = reads === 0 ? '' : `, ${percent} % answered inside the process`
+  return `${counted(reads, 'read')}${share}, ${counted(now.calls - before.calls, 'database call')}`
+}
+
+function sum(counts: readonly number[]): number {
+  return counts.reduce((total, count) => total + count, 0)
 }
 
 /** Puts a number before its word, as in '1 process' and '2,000 processes'. */

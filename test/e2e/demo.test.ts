@@ -41,7 +41,7 @@ async function startDemo(extraEnv?: NodeJS.ProcessEnv) {
   await until('the demo prints its address', () => urlOf() !== undefined)
   const url = urlOf() as string
   const headers = { cookie: `cachemesh=${url.split('#')[1]}`, origin: new URL(url).origin }
-  await until('visitors have come', () => /\d reads, \d+ database calls/.test(output))
+  await until('visitors have come', () => /\d reads, [1-9]\d* % answered inside the process, \d+ database/.test(output))
 
   const press = async (label: string): Promise<string> => {
     const action = new URL(`actions?run=${encodeURIComponent(label)}`, url)

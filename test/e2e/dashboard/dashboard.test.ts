@@ -101,7 +101,15 @@ describe.skipIf(isMissing)('the dashboard', () => {
   })
 
   it('shows the essentials on one screen', async () => {
-    for (const part of ['#saved', '#members-ring', '#members', '#events', '#buttons', '#charts canvas >> nth=4']) {
+    for (const part of [
+      '#saved',
+      '#in-process',
+      '#members-ring',
+      '#members',
+      '#events',
+      '#buttons',
+      '#charts canvas >> nth=4'
+    ]) {
       const box = await page.locator(part).boundingBox()
       expect(box, part).not.toBeNull()
       expect((box?.y ?? 0) + (box?.height ?? 0), `the lower end of ${part}`).toBeLessThanOrEqual(900)

@@ -3,6 +3,8 @@ import { isHeard, sortOut } from './crowd.js'
 import { bytesText, byId, countText, durationText, element, keyText, percentText, rateText, setText, shareText, timeText } from './format.js'
 
 const EVENTS_MAX = 60
+/** The share of reads inside the process covers this many samples, which come once a second. */
+const RECENT_SAMPLES = 10
 
 const SOURCES = {
   near: 'its own copy',
@@ -16,6 +18,7 @@ const SOURCES = {
 }
 
 const rates = new Map()
+let recentReads = []
 
 for (const [source, meaning] of Object.entries(SOURCES)) {
   const swatch = element('span', `swatch ${source === 'miss' || source === 'failed' ? 'none' : source}`)
@@ -38,7 +41,17 @@ export function showMetrics({ mesh, members, total, perSecond }) {
   const failed = originCallsFailed === 0 ? '' : ` ${countText(originCallsFailed)} of these calls failed.`
   const why = `The members have answered ${reads} reads of caches with a loader. They called the database ${calls}.`
   setText(byId('saved-why'), why + failed)
+  recentReads = [...recentReads, perSecond.reads].slice(-RECENT_SAMPLES)
+  setText(byId('in-process'), inProcessText(recentReads))
   for (const [source, cell] of rates) setText(cell, rateText(perSecond.reads[source]))
+}
+
+/** Rounds down, so that 100 % means every read. */
+function inProcessText(samples) {
+  const sum = rates => rates.reduce((total, rate) => total + rate, 0)
+  const all = sum(samples.flatMap(reads => Object.values(reads)))
+  const inProcess = sum(samples.map(({ near, local }) => near + local))
+  return all === 0 ? '–' : `${Math.floor(100 * (inProcess / all))} %`
 }
 
 /** Rows are kept, so that a selection or the place of a screen reader is not lost each second. */
