@@ -1,5 +1,5 @@
 /**
- * The website: `npm run site` builds it into `dist/site`. Its pages are the Markdown files of the repository, and a live
+ * The website: `npm run site` builds it into `dist/site`. Its pages are the Markdown files of the repository, and a home
  * page whose mesh runs in the browser.
  */
 import { join } from 'node:path'
@@ -8,11 +8,12 @@ import { charts } from './charts.mjs'
 import { checkLinks } from './check.mjs'
 import { buildLivePage } from './live/build.mjs'
 import { linksBetweenFiles, slugOf } from './links.mjs'
-import { fileAt, sidebar, textOf } from './sources.mjs'
+import { search } from './search.mjs'
+import { sidebar } from './sources.mjs'
 
 export default defineConfig({
   title: 'cachemesh',
-  description: /\*\*(.+?)\*\*/.exec(textOf('README.md'))[1],
+  description: 'A distributed cache that runs inside your Node.js processes.',
   srcDir: '.vitepress/pages',
   outDir: 'dist/site',
   cacheDir: '.artifacts/site',
@@ -24,13 +25,13 @@ export default defineConfig({
   },
   themeConfig: {
     nav: [
-      { text: 'Guides', link: '/guides/' },
-      { text: 'See it running', link: '/running' },
+      { text: 'Docs', link: '/docs/', activeMatch: '^/(?!$|reference/(api/|benchmarks))' },
+      { text: 'API', link: '/reference/api/', activeMatch: '^/reference/api/' },
       { text: 'Benchmarks', link: '/reference/benchmarks' }
     ],
     sidebar: sidebar(),
     outline: [2, 3],
-    search: { provider: 'local', options: { _render: toSearch } }
+    search
   },
   transformHead: ({ siteData: { base } }) => [['link', { rel: 'icon', type: 'image/svg+xml', href: `${base}live/icon.svg` }]],
   async buildEnd({ outDir, site: { base } }) {
@@ -38,10 +39,3 @@ export default defineConfig({
     checkLinks(outDir, base)
   }
 })
-
-/** The search reads pages from files, and most pages have no file of their own. */
-async function toSearch(text, env, markdown) {
-  const file = fileAt(env.relativePath.replace(/\.md$/, ''))
-  const html = await markdown.renderAsync(file === undefined ? text : textOf(file), env)
-  return env.frontmatter?.search === false ? '' : html
-}

@@ -9,7 +9,7 @@ import { addressOf, fileAt, ROOT } from './sources.mjs'
 export function linksBetweenFiles(markdown) {
   markdown.core.ruler.after('inline', 'links_between_files', ({ tokens, env }) => {
     const address = env.relativePath.replace(/\.md$/, '')
-    const file = address === 'index' ? 'README.md' : fileAt(address)
+    const file = fileAt(address)
     if (file === undefined) return
     for (const token of tokens.flatMap(({ children }) => children ?? [])) {
       if (token.type === 'image') token.attrSet('src', imageFor(address, file, token.attrGet('src')))

@@ -8,6 +8,8 @@ import { dirname, join } from 'node:path'
 export const ROOT = join(import.meta.dirname, '..')
 const DOCS = 'lib/docs'
 const INDEX = `${DOCS}/README.md`
+/** A longer group of the sidebar is collapsed, unless it has the current page. */
+const OPEN_ITEMS_MAX = 8
 
 /** The last group of the sidebar, in its order. */
 const PROJECT = {
@@ -24,7 +26,7 @@ const guides = readdirSync(join(ROOT, DOCS), { recursive: true, encoding: 'utf8'
 /** The address of each file, without its ending. */
 const ADDRESSES = new Map([
   ['README.md', 'overview'],
-  [INDEX, 'guides/index'],
+  [INDEX, 'docs/index'],
   ...guides.map(name => [`${DOCS}/${name}`, name.replace('.md', '')]),
   ['.github/SECURITY.md', 'project/security'],
   ...Object.entries(PROJECT)
@@ -33,7 +35,7 @@ const FILES = new Map([...ADDRESSES].map(([file, address]) => [address, file]))
 
 export const addresses = () => [...FILES.keys()]
 
-/** The file behind an address. Undefined for the start page and the running mesh. */
+/** The file behind an address. Undefined for the home page. */
 export const fileAt = address => FILES.get(address)
 
 export const addressOf = file => ADDRESSES.get(file)
@@ -47,7 +49,11 @@ export function sidebar() {
     text: section.slice(0, section.indexOf('\n')),
     items: [...section.matchAll(/\[([^\]]+)\]\(([^)]+)\)/g)].map(([, text, link]) => itemOf(join(dirname(INDEX), link), text))
   }))
-  return [...groups, { text: 'Project', items: Object.keys(PROJECT).map(file => itemOf(file)) }]
+  return [
+    itemOf('README.md', 'Overview'),
+    ...groups.map(group => ({ ...group, collapsed: group.items.length > OPEN_ITEMS_MAX })),
+    { text: 'Project', items: Object.keys(PROJECT).map(file => itemOf(file)), collapsed: true }
+  ]
 }
 
 function itemOf(file, text = titleOf(file)) {

@@ -35,7 +35,7 @@ async function kill(shop, report) {
   if (running.length === 1) return 'Only one process is left. Start the others again first.'
   const victim = running[Math.floor(Math.random() * running.length)]
   shop.kill(victim)
-  report(`shop-${victim} was killed, without a chance to say goodbye.`)
+  report(`member-${victim} was killed, without a chance to say goodbye.`)
   const after = await shop.until('the others notice it', () => !shop.isMember(victim))
   return `The others noticed it after ${after}. They have copies of its values, and share its keys.`
 }
@@ -45,7 +45,7 @@ async function startAgain(shop) {
   if (killed.length === 0) return 'All processes are running. Kill one first.'
   for (const index of killed) shop.start(index)
   const after = await shop.until('it is a member', () => killed.every(index => shop.isMember(index)))
-  return `${killed.map(index => `shop-${index}`).join(', ')} joined after ${after}, and got values from the others.`
+  return `${killed.map(index => `member-${index}`).join(', ')} joined after ${after}, and got values from the others.`
 }
 
 async function split(shop, report) {
@@ -53,7 +53,7 @@ async function split(shop, report) {
   if (running.length === 1) return 'Only one process is left. Start the others again first.'
   const far = running.slice(Math.ceil(running.length / 2))
   shop.cutOff(far)
-  report(`${far.map(index => `shop-${index}`).join(' and ')} cannot reach the others any more.`)
+  report(`${far.map(index => `member-${index}`).join(' and ')} cannot reach the others any more.`)
   const after = await shop.until('this side goes on alone', () => !far.some(index => shop.isMember(index)))
   return `After ${after}, each side went on alone. This dashboard shows one side.`
 }

@@ -4,7 +4,7 @@
  *
  * The simulator makes its own time. Here it follows the clock of the browser.
  */
-import { popularProduct } from '../../demo/catalogue.ts'
+import { newProduct, popularProduct } from '../../demo/catalogue.ts'
 import { zlibCompressor } from '../../lib/adapters/zlib.ts'
 import { noTracing } from '../../lib/base/ports/tracing.ts'
 import { Cluster } from '../../lib/sim/cluster.ts'
@@ -12,7 +12,8 @@ import { Process } from '../../lib/sim/world.ts'
 
 const PROCESSES = [1, 2, 3, 4, 5]
 const STEP_MS = 20
-const VISITS_PER_MS = 0.3
+/** Each visit reads 13 products. */
+const VISITS_PER_MS = 0.05
 /** The share of visits that change a price. */
 const PRICE_CHANGES = 0.01
 /**
@@ -125,7 +126,7 @@ export class Shop {
     const { running } = this
     const visits = Array.from({ length: Math.round(count) }, () => {
       const products = this.productsOf(running[Math.floor(Math.random() * running.length)])
-      return Math.random() < PRICE_CHANGES ? products.delete(popularProduct()) : products.get(popularProduct())
+      return Math.random() < PRICE_CHANGES ? products.delete(popularProduct()) : viewPage(products, popularProduct())
     })
     // The dashboard counts those that fail.
     void Promise.allSettled(visits)
@@ -134,13 +135,19 @@ export class Shop {
   async #load(id) {
     this.#calls.set(id, this.callsFor(id) + 1)
     await this.#cluster.sleep(DATABASE_MS)
-    return { id, name: `Product ${id}` }
+    return newProduct(Number(id))
   }
 
   /** The clocks of the processes show the time of the visitor. */
   #clockAheadMs() {
     return Date.now() - this.#wallClock.wall()
   }
+}
+
+/** Reads what a product page of the demo reads: the product, and the bestsellers of its kind. */
+async function viewPage(products, id) {
+  const { bestsellers } = await products.get(id)
+  await products.getMany(bestsellers)
 }
 
 const { port1: inbox, port2: outbox } = new MessageChannel()

@@ -1,29 +1,18 @@
-/** Makes a page of each Markdown file that the site shows. The start page is the beginning of README.md. */
+/** Makes a page of each Markdown file that the site shows, and the home page with the first example of README.md. */
 import { addresses, fileAt, ROOT, textOf } from '../sources.mjs'
 
-const START = `---
-pageClass: start
-sidebar: false
-aside: false
-prev: false
-next: false
-search: false
----
-
-`
-
-const START_LINKS = `
-[Getting started](lib/docs/start/getting-started.md) [See it running](/running) [Is it for you?](README.md#is-it-for-you)
-`
+const HOME = '.vitepress/home.md'
 
 export default {
-  watch: [`${ROOT}/*.md`, `${ROOT}/lib/**/*.md`],
+  watch: [`${ROOT}/*.md`, `${ROOT}/lib/**/*.md`, `${ROOT}/${HOME}`],
   paths: () => [
-    { params: { page: 'index' }, content: START + firstSection(textOf('README.md')) + START_LINKS },
+    { params: { page: 'index' }, content: textOf(HOME).replace('<!-- example -->', firstExample) },
     ...addresses().map(page => ({ params: { page }, content: textOf(fileAt(page)) }))
   ]
 }
 
-function firstSection(text) {
-  return text.slice(0, text.indexOf('\n## '))
+function firstExample() {
+  const [example] = /^```ts.*?^```/ms.exec(textOf('README.md')) ?? []
+  if (example === undefined) throw new Error('README.md has no TypeScript example, and the home page needs one.')
+  return example
 }

@@ -1,6 +1,6 @@
 /**
- * The website has every guide, its search knows them, and its dashboard runs. The pictures that the test takes are in
- * `.artifacts/site`, for people to look at.
+ * The website has every guide, its search finds them, and the mesh on its home page runs. The pictures that the test
+ * takes are in `.artifacts/site`, for people to look at.
  *
  * @module-tag long
  */
@@ -9,9 +9,9 @@ import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSy
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { promisify } from 'node:util'
-import type { Browser, Page } from 'playwright-core'
+import type { Browser, FrameLocator, Page } from 'playwright-core'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { CHROMIUM, launch, newPage } from '../support/browser.ts'
+import { CHROMIUM, launch, newPage, WAIT_MS } from '../support/browser.ts'
 import { pagesOf } from '../support/pages.ts'
 
 const ROOT = resolve(import.meta.dirname, '../..')
@@ -22,6 +22,17 @@ const ORIGIN = 'http://site.test'
 const SCREENS = [
   [1440, 'light'],
   [390, 'dark']
+] as const
+/** What an engineer types, and the page that answers it. */
+const SEARCHES = [
+  ['stampede', 'concepts/loading'],
+  ['thundering herd', 'concepts/loading'],
+  ['singleflight', 'concepts/loading'],
+  ['consistency', 'concepts/consistency'],
+  ['latency', 'reference/benchmarks'],
+  ['architecture', 'concepts/how-it-works'],
+  ['lock', 'integrations/locks'],
+  ['Socket.IO', 'integrations/socket-io']
 ] as const
 
 const folder = mkdtempSync(join(tmpdir(), 'cachemesh-site-'))
@@ -46,7 +57,8 @@ it('has a page for each guide, and the search finds it', () => {
   const index = readdirSync(chunks).find(name => name.startsWith('@localSearchIndex')) as string
   const found = readFileSync(join(chunks, index), 'utf8')
   expect(guides.length).toBeGreaterThan(30)
-  expect(guides.filter(guide => !existsSync(fileOf(guide)) || !found.includes(`"/${guide}.html#`))).toEqual([])
+  const isIndexed = (guide: string): boolean => found.includes(`"/${guide}.html#`.replace('/index.html', '/'))
+  expect(guides.filter(guide => !existsSync(fileOf(guide)) || !isIndexed(guide))).toEqual([])
 })
 
 it('refuses a link to a heading, a page or a picture that does not exist', async () => {
@@ -101,12 +113,22 @@ describe.skipIf(isMissing)('in a browser', () => {
     return page
   }
 
+  async function showMesh(page: Page): Promise<FrameLocator> {
+    await page.locator('.live-mesh').scrollIntoViewIfNeeded()
+    const mesh = page.frameLocator('iframe')
+    await mesh.getByText('5 processes share').waitFor()
+    return mesh
+  }
+
   it('fits large and small screens, light and dark', async () => {
-    for (const name of ['index', 'start/getting-started', 'reference/benchmarks', 'running']) {
+    for (const name of ['index', 'start/getting-started', 'reference/benchmarks']) {
       for (const [width, scheme] of SCREENS) {
         const page = await open(name, width, scheme)
-        if (name === 'running') await page.frameLocator('iframe').getByText('5 processes share').waitFor()
-        await page.screenshot({ path: join(PICTURES, `${name.replace('/', '-')}-${width}-${scheme}.png`) })
+        if (name === 'index') await showMesh(page)
+        await page.screenshot({
+          path: join(PICTURES, `${name.replace('/', '-')}-${width}-${scheme}.png`),
+          fullPage: name === 'index'
+        })
         expect(await page.evaluate('document.documentElement.scrollWidth'), name).toBeLessThanOrEqual(width)
         await page.close()
       }
@@ -115,7 +137,7 @@ describe.skipIf(isMissing)('in a browser', () => {
   })
 
   it('finds a guide without a server', async () => {
-    const page = await open('index', 1440)
+    const page = await open('docs/index', 1440)
     await page.getByRole('button', { name: 'Search' }).click()
     await page.getByRole('searchbox').fill('kubernetes')
     await page.getByRole('option', { name: 'Deployment' }).first().click()
@@ -123,12 +145,51 @@ describe.skipIf(isMissing)('in a browser', () => {
     await page.close()
   })
 
+  it.each(SEARCHES)('shows for "%s" the page %s among the first three results', async (words, expected) => {
+    const page = await open('docs/index', 1440)
+    await page.getByRole('button', { name: 'Search' }).click()
+    await page.getByRole('searchbox').fill(words)
+    const results = page.getByRole('option').locator('a')
+    await results.first().waitFor()
+    const links = await results.evaluateAll(all => all.slice(0, 3).map(link => link.getAttribute('href') ?? ''))
+    expect(links.map(link => link.split('#')[0])).toContain(`${BASE}${expected}.html`)
+    await page.close()
+  })
+
+  it('shows the first example of the README on the home page', async () => {
+    const [, example] = /^```ts.*\n([^`]+)\n```/m.exec(readFileSync(join(ROOT, 'README.md'), 'utf8')) as RegExpExecArray
+    const page = await open('index', 390)
+    expect(await page.locator('.hero pre').textContent()).toBe(example)
+    await page.close()
+  })
+
+  it('runs the mesh only while it is in view, and until the visitor stops it', async () => {
+    const page = await open('index', 390)
+    const frame = page.locator('iframe')
+    await showMesh(page)
+    await page.evaluate('scrollTo(0, 0)')
+    await frame.waitFor({ state: 'detached' })
+    await showMesh(page)
+    await page.getByRole('button', { name: 'Stop the mesh' }).click()
+    await frame.waitFor({ state: 'detached' })
+    await page.close()
+  })
+
+  it('runs a mesh that answers most reads inside the process', async () => {
+    const page = await open('index', 1440)
+    const mesh = await showMesh(page)
+    const numberIn = async (selector: string): Promise<number> =>
+      Number.parseFloat(String(await mesh.locator(selector).textContent()).replaceAll(',', ''))
+    await expect.poll(() => numberIn('#sources tr:has(.near) .number'), { timeout: WAIT_MS }).toBeGreaterThan(0)
+    await expect.poll(() => numberIn('#in-process'), { timeout: WAIT_MS }).toBeGreaterThan(66)
+    await page.close()
+  })
+
   it('runs a mesh that survives the death of a process and a split network', async () => {
-    const page = await open('running', 1440)
-    const mesh = page.frameLocator('iframe')
+    const page = await open('index', 1440)
+    const mesh = await showMesh(page)
     const press = (name: string): Promise<void> => mesh.getByRole('button', { name }).click()
     const results = mesh.getByText(/1,000 readers in|missing key' failed/)
-    await mesh.getByText('5 processes share').waitFor()
     await press('1,000 readers want one missing key')
     // The members may still move keys after their start, so two of them may load the product.
     expect(await results.textContent()).toMatch(/in 5 processes, [12] database calls?\./)
