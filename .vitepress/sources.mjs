@@ -57,7 +57,7 @@ export function sidebar() {
 }
 
 function itemOf(file, text = titleOf(file)) {
-  return { text: text[0].toUpperCase() + text.slice(1), link: `/${ADDRESSES.get(file)}` }
+  return { text: text.startsWith('cachemesh') ? text : text[0].toUpperCase() + text.slice(1), link: `/${ADDRESSES.get(file)}` }
 }
 
 function titleOf(file) {

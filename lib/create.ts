@@ -47,9 +47,28 @@ interface RunningMesh {
 }
 
 /**
- * Makes this process a member of the mesh. It listens, looks for other members, and resolves when it is linked to all
- * of them or is alone. It waits at most 10 s for addresses that neither answer nor refuse, and with `thread` twice as
- * long. With `persist`, it also reads its files. Until then it is primary of no key.
+ * Starts a member of the mesh in this process. The member listens for connections and discovers the other processes
+ * that use the same `name`. On one host, that needs no configuration. Across hosts, set `listen`, `secret` and
+ * `discovery`.
+ *
+ * The promise resolves when the member is connected to all others, or has found that it is alone. It waits up to 10 s
+ * for addresses that neither answer nor refuse the connection, and twice as long with `thread`. With `persist`, it also
+ * reads its files first. The member is not the primary of any key until then.
+ *
+ * @returns The running mesh. Call `leave()` on it before the process exits.
+ * @throws `ERR_MESH_REDEFINED` if a mesh with this name is already running in this process. See `sharedMesh`.
+ * @throws `ERR_MESH_SECRET` if an address is not a loopback address and there is no `secret`, or the secret is too
+ *   short.
+ * @throws `ERR_MESH_LISTEN` if the address cannot be listened on or announced, or no file descriptor is free.
+ * @example
+ * import { createMesh, dns } from 'cachemesh'
+ *
+ * const mesh = await createMesh({
+ *   name: 'shop',
+ *   listen: '0.0.0.0:7700',
+ *   secret: process.env.MESH_SECRET,
+ *   discovery: [dns('shop-mesh', { port: 7700 })]
+ * })
  */
 export async function createMesh(options: MeshOptions): Promise<Mesh> {
   const settings = settingsOf(options)
@@ -63,8 +82,17 @@ export async function createMesh(options: MeshOptions): Promise<Mesh> {
 }
 
 /**
- * The mesh of this name in this process. It is made if there is none. This serves hot reload and modules that are
- * loaded twice. A mesh that is leaving still counts, so await its `leave()` first.
+ * Returns the mesh with this name that is running in this process, or starts one as `createMesh` does. Use it where a
+ * module may be evaluated more than once, for example with hot reloading.
+ *
+ * The options of a running mesh do not change. If yours differ, a warning says so. A mesh that is leaving still counts
+ * as running, so await its `leave()` first.
+ *
+ * @throws `ERR_MESH_SECRET` or `ERR_MESH_LISTEN` if the mesh cannot start, as in `createMesh`.
+ * @example
+ * import { sharedMesh } from 'cachemesh'
+ *
+ * export const mesh = await sharedMesh({ name: 'shop' })
  */
 export async function sharedMesh(options: MeshOptions): Promise<Mesh> {
   const settings = settingsOf(options)

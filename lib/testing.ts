@@ -15,7 +15,20 @@ export type { Cluster }
 
 const OPTIONS: ReadonlySet<keyof ClusterOptions> = new Set(['seed', 'start', 'seeds', 'options', 'faults', 'newIds'])
 
-/** Makes a mesh of `size` members in this process. Its time is virtual, and passes only while a test runs it. */
+/**
+ * Creates a simulated mesh inside this process. Its members run the production code on a simulated network and a
+ * virtual clock, so a test is fast and the same `seed` replays it exactly.
+ *
+ * @param size The number of members.
+ * @example
+ * import { cluster } from 'cachemesh/testing'
+ *
+ * const t = cluster(3, {
+ *   seed: 1,
+ *   start: mesh => mesh.cache('products', { ttl: '1h', load: (id: string) => db.product(id) })
+ * })
+ * await t.run('5s') // the members find each other
+ */
 export function cluster(size: number, options: ClusterOptions): Cluster {
   if (options === undefined) refuse('the options of cluster', 'an object', options, 'Write cluster(3, { seed: 1 }).')
   checkNames(options, OPTIONS, 'cluster')

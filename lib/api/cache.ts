@@ -27,50 +27,77 @@ import type { WarmResult } from './calls/warm-up.ts'
 import type { CommandName, CommandReplies, TransactionWork } from './commands.ts'
 import type { KeyFilter } from './key-filter.ts'
 
+/**
+ * A distributed cache with values of type `V` and keys of type `K`. Its keys are sharded across the members of the
+ * mesh, and every process can read and write all of them.
+ */
 export interface Cache<V, K extends Key = string> {
+  /** The name under which the cache was declared. */
   readonly name: string
   /**
-   * Returns the value, or undefined if there is none.
+   * Returns the value of a key, or undefined if there is none. The value comes from this process if it has a valid
+   * copy, and otherwise from the primary of the key.
    *
-   * @example await products.get('lamp')
+   * @example
+   * const cart = (await carts.get('ada')) ?? []
    */
   get(key: K, options?: GetOptions): Promise<V | undefined>
   /**
-   * Returns the value at once if this process has it, as a near copy or as the primary, and it needs no refresh. Undefined
-   * does not mean that there is no value.
+   * Returns a value synchronously if this process holds it, in its near cache or as the primary, and the value needs no
+   * refresh. It never asks another member, so undefined does not mean that the key has no value.
    *
-   * @example products.peek('lamp')
+   * @example
+   * const lamp = products.peek('lamp') ?? (await products.get('lamp'))
    */
   peek(key: K): V | undefined
   /**
-   * Returns the values in the order of the keys. A missing value is undefined.
+   * Reads many keys in one call.
    *
-   * @example await products.getMany(['lamp', 'desk'])
+   * @returns The values in the order of the keys, with undefined for each missing one.
+   * @throws `ERR_MESH_PARTIAL` if keys fail. The `PartialError` has the results in `values`, and the failures by
+   *   position in `errors`.
+   * @throws `ERR_MESH_VALUE_TOO_LARGE` if the values together exceed `maxBytes`.
+   * @example
+   * const [ada, bob] = await carts.getMany(['ada', 'bob'])
    */
   getMany(keys: readonly K[], options?: GetManyOptions): Promise<(V | undefined)[]>
   /**
-   * Returns the value with its version, expiry and tags. Undefined if there is none, or if a loader found nothing.
+   * Reads a key as `get` does, and returns the value together with its version, expiry time and tags.
    *
-   * @example (await products.getEntry('lamp'))?.version
+   * @returns The entry, or undefined if there is no value or the loader found nothing.
+   * @example
+   * const entry = await products.getEntry('lamp')
+   * if (entry !== undefined) console.log(entry.value.name, entry.version, new Date(entry.expiresAt))
    */
   getEntry(key: K, options?: GetOptions): Promise<Entry<V> | undefined>
   /**
-   * Returns true if there is a value. It never loads.
+   * Returns true if the key has a value in the cache. It never calls the loader.
    *
-   * @example await products.has('lamp')
+   * @example
+   * if (!(await carts.has('ada'))) console.log('Ada has no cart')
    */
   has(key: K, options?: CallOptions): Promise<boolean>
   /**
-   * The same for many keys, in their order.
+   * Checks many keys as `has` does.
    *
-   * @example await products.hasMany(['lamp', 'desk'])
+   * @returns One boolean for each key, in the order of the keys.
+   * @throws `ERR_MESH_PARTIAL` if keys fail. The `PartialError` has the results in `values`, and the failures by
+   *   position in `errors`.
+   * @example
+   * const [hasLamp, hasDesk] = await products.hasMany(['lamp', 'desk'])
    */
   hasMany(keys: readonly K[], options?: CallOptions): Promise<boolean[]>
   /**
-   * Returns the value. If there is none, `load` makes it, once in the whole mesh. It runs in the process of the first
-   * caller, in that caller's async context.
+   * Returns the value of a key. If there is none, it calls `load` and stores the result. Concurrent callers in all
+   * processes share one call of `load`, so a popular key causes no stampede.
    *
-   * @example await pages.getOrSet(url, () => render(url))
+   * @param load Computes the value. It runs in the process of the first caller, in that caller's async context.
+   * @throws `ERR_MESH_LOAD` if the loader fails. The error is a `LoadError`, and its `cause` describes what the loader
+   *   threw.
+   * @throws `ERR_MESH_LOAD_TIMEOUT` if the loader takes longer than `loadTimeout`.
+   * @throws `ERR_MESH_BACKOFF` if the last load of this key has just failed, or the circuit breaker is open.
+   * @example
+   * const html = await pages.getOrSet('/sale', ({ signal }) => render('/sale', signal), { ttl: '5m' })
    */
   getOrSet<R extends V | undefined>(
     key: K,
@@ -78,11 +105,16 @@ export interface Cache<V, K extends Key = string> {
     options?: EntryOptions & GetOptions
   ): Promise<V | Extract<R, undefined>>
   /**
-   * Returns many values, in the order of the keys. `load` gets the missing keys, except those that another caller
-   * loads. It returns one result for each key, in their order. A result may be an Error. `load` may be called several
-   * times.
+   * Returns the values of many keys, and loads the missing ones in batches.
    *
-   * @example await pages.getOrSetMany(urls, missing => renderAll(missing))
+   * @param load Receives the missing keys, except those that another caller is already loading. It returns one result
+   *   for each key, in the same order. A result may be an `Error`, which fails only that key. It may be called more
+   *   than once.
+   * @returns The values in the order of the keys.
+   * @throws `ERR_MESH_PARTIAL` if keys fail. The `PartialError` has the results in `values`, and the failures by
+   *   position in `errors`.
+   * @example
+   * const [home, sale] = await pages.getOrSetMany(['/', '/sale'], urls => Promise.all(urls.map(url => render(url))))
    */
   getOrSetMany<R extends V | undefined>(
     keys: readonly K[],
@@ -90,46 +122,90 @@ export interface Cache<V, K extends Key = string> {
     options?: EntryOptions & GetOptions
   ): Promise<(V | Extract<R, undefined>)[]>
   /**
-   * Replaces the value and its TTL. Returns the version of the new value, once no near copy can return the old one.
+   * Stores a value, and replaces any previous value and its TTL. When the promise resolves, no near cache returns the
+   * old value any more. If the cache has a `writer`, the value is also written to the origin.
    *
-   * @example await carts.set('ada', ['lamp'], { ttl: '1d' })
+   * @returns The version of the new value, which you can pass to `compareAndSet`.
+   * @throws `ERR_MESH_VALUE` if the value cannot be encoded, such as a function or an instance of a class.
+   * @throws `ERR_MESH_VALUE_TOO_LARGE` if the value exceeds `maxValueBytes`.
+   * @throws `ERR_MESH_BACKUPS` if the change was made, but fewer backups than `backupAcks` confirmed it in time.
+   * @throws `ERR_MESH_WRITER` if the cache has a `writer`, and it fails or times out.
+   * @example
+   * await carts.set('ada', ['lamp'], { ttl: '1d' })
+   *
+   * // Resolves only when a backup has the value too, so that it survives a crash.
+   * await carts.set('bob', ['desk'], { backupAcks: 1 })
    */
   set(key: K, value: V, options?: SetOptions): Promise<Version>
   /**
-   * Writes many values. Each entry may have its own options. All entries are checked before the first is written. If a
-   * key comes twice, only its last entry is written.
+   * Stores many values. All entries are validated before the first one is written, but the batch is not atomic. If a
+   * key occurs twice, only its last entry is written.
    *
-   * @example await carts.setMany([['ada', []], ['bob', []]])
+   * @param entries Pairs of key and value. An optional third element overrides `options` for that entry.
+   * @throws `ERR_MESH_PARTIAL` if keys fail. The `PartialError` has the results in `values`, and the failures by
+   *   position in `errors`.
+   * @example
+   * await carts.setMany([
+   *   ['ada', ['lamp']],
+   *   ['bob', ['desk'], { ttl: '1h' }]
+   * ])
    */
   setMany(entries: Iterable<readonly [K, V, SetOptions?]>, options?: SetOptions): Promise<void>
   /**
-   * Replaces the value with the result of `fn`, and returns it. If the value changes meanwhile, `fn` runs again with
-   * the new one. If `fn` returns undefined, nothing is written.
+   * Changes a value atomically: it reads the value, calls `fn`, and writes the result unless the value has changed in
+   * the meantime. In that case it calls `fn` again with the new value.
    *
-   * The value keeps its running TTL and its tags, unless the call gives others. A `tags` function of the cache gives
-   * new tags. A missing or stale value is loaded only if the cache has a `writer`. Such a cache needs `load` for this call.
+   * The value keeps its remaining TTL and its tags, unless you pass others. If the cache has a `tags` function, that
+   * computes the new tags. A missing or stale value is loaded first only if the cache has a `writer`, and such a cache
+   * must also have `load`.
    *
-   * @example await carts.update('ada', cart => [...(cart ?? []), 'desk'])
+   * @param fn Receives the current value, or undefined, and returns the new one. Return undefined to write nothing. It
+   *   may run several times, so it should have no side effects.
+   * @returns The new value, or the current one if `fn` returned undefined.
+   * @throws `ERR_MESH_CONFLICT` if other callers changed the key during every attempt. Nothing was written.
+   * @throws `ERR_MESH_VALUE` if the value cannot be encoded, such as a function or an instance of a class.
+   * @throws `ERR_MESH_VALUE_TOO_LARGE` if the value exceeds `maxValueBytes`.
+   * @throws `ERR_MESH_BACKUPS` if the change was made, but fewer backups than `backupAcks` confirmed it in time.
+   * @throws `ERR_MESH_WRITER` if the cache has a `writer`, and it fails or times out.
+   * @example
+   * const cart = await carts.update('ada', items => [...(items ?? []), 'desk'])
    */
   update(key: K, fn: (now: V | undefined) => Awaitable<V | undefined>, options?: SetOptions): Promise<V | undefined>
   /**
-   * Writes the value only if the stored one has the version `expected`, or for null, only if there is none. Returns the
-   * new version, or false if nothing was written. The value keeps its running TTL and its tags, unless the call gives
-   * a `ttl`. A `tags` function of the cache gives new tags.
+   * Writes a value only if the stored one still has the expected version. The value keeps its remaining TTL and its
+   * tags, unless you pass a `ttl`. If the cache has a `tags` function, that computes the new tags.
    *
-   * This is no lock. Two callers may both succeed on two sides of a split, or if the primary dies between their calls.
+   * This is not a lock. Two callers can both succeed on different sides of a network partition, or if the primary
+   * crashes between their calls.
    *
-   * @example await jobs.compareAndSet('report', null, 'started')
+   * @param expected A version from `getEntry` or `set`, or null to write only if the key has no value.
+   * @param next The new value.
+   * @returns The new version, or false if the comparison failed and nothing was written.
+   * @throws `ERR_MESH_VALUE` if the value cannot be encoded, such as a function or an instance of a class.
+   * @throws `ERR_MESH_VALUE_TOO_LARGE` if the value exceeds `maxValueBytes`.
+   * @throws `ERR_MESH_BACKUPS` if the change was made, but fewer backups than `backupAcks` confirmed it in time.
+   * @throws `ERR_MESH_WRITER` if the cache has a `writer`, and it fails or times out.
+   * @example
+   * const entry = await carts.getEntry('ada')
+   * const written = await carts.compareAndSet('ada', entry?.version ?? null, ['lamp'])
+   * if (written === false) console.log('Another request has changed the cart')
    */
   compareAndSet(key: K, expected: Version | null, next: V, options?: SetOptions): Promise<Version | false>
   /**
-   * Changes the value with one of the commands of Redis, and returns its reply. The primary of the key makes the change in
-   * one step. So many callers can change one key at once, and no change is lost or made twice.
+   * Runs a Redis command on the value of a key. The primary executes it atomically, so many callers can change one key
+   * at the same time, and no change is lost or applied twice. A new value gets the TTL of the cache.
    *
-   * A new value gets the TTL of the cache. A cache with a `codec` takes only `TTL`, `PTTL`, `EXPIRETIME` and `PEXPIRETIME`.
-   * One with a `writer` or `tags` takes `TYPE` too. Use `update` there.
+   * A cache with a `codec` accepts only `TTL`, `PTTL`, `EXPIRETIME` and `PEXPIRETIME`. A cache with a `writer` or
+   * `tags` accepts these and `TYPE`. Use `update` to change values in such caches.
    *
-   * @example await stock.apply('lamp', 'DECRBY', 2)
+   * @param command The name of the command, such as `'INCRBY'`, `'HSET'` or `'ZADD'`.
+   * @param args The arguments that follow the key in Redis.
+   * @returns The reply of the command.
+   * @throws `ERR_MESH_VALUE` if the command does not fit the type of the value, or its arguments are invalid.
+   * @example
+   * const scores = mesh.cache('scores', { ttl: '1d' })
+   * await scores.apply('today', 'ZINCRBY', 10, 'ada')
+   * const topTen = await scores.apply('today', 'ZREVRANGE', 0, 9, 'WITHSCORES')
    */
   apply<C extends CommandName>(
     key: K,
@@ -137,171 +213,253 @@ export interface Cache<V, K extends Key = string> {
     ...args: readonly (string | number | Uint8Array)[]
   ): Promise<CommandReplies[C]>
   /**
-   * Runs several commands of `apply` on one key. They take effect together, or not at all. `work` gets a function that
-   * runs a command on a copy of the value, and returns its reply. If the value changes meanwhile, `work` runs again. So
-   * it must do nothing else. A `touch` that keeps the version is no change, so use the command `EXPIRE` for such keys.
+   * Runs several commands of `apply` on one key. They take effect together or not at all.
    *
-   * @example await hits.transaction(ip, run => (run('INCR') === 1 ? run('EXPIRE', 60) : 0))
+   * The transaction is optimistic: the commands run on a copy of the value, and `work` runs again if the value has
+   * changed in the meantime. A `touch` that keeps the version does not count as a change, so use the command `EXPIRE`
+   * for such keys.
+   *
+   * @param work Receives a function that runs a command and returns its reply. It may run several times, so it must
+   *   have no other side effects.
+   * @returns The result of `work`.
+   * @throws `ERR_MESH_CONFLICT` if other callers changed the key during every attempt. Nothing was written.
+   * @throws `ERR_MESH_VALUE` if a command does not fit the type of the value, or its arguments are invalid.
+   * @example
+   * const stock = mesh.cache('stock', { ttl: '1d' })
+   * const isReserved = await stock.transaction('lamp', run => {
+   *   if (Number(run('GET')) < 2) return false
+   *   run('DECRBY', 2)
+   *   return true
+   * })
    */
   transaction<R>(key: K, work: TransactionWork<R>): Promise<R>
   /**
-   * Gives the value a new TTL, which begins now. Returns false if there is no fresh value. The version stays,
-   * unless the value now expires earlier.
+   * Gives a value a new TTL, counted from now. Its version stays the same, unless the value now expires earlier than
+   * before.
    *
-   * @example await sessions.touch(id, '30m')
+   * @returns False if the key has no fresh value.
+   * @throws `ERR_MESH_BACKUPS` if the change was made, but fewer backups than `backupAcks` confirmed it in time.
+   * @example
+   * const stillExists = await carts.touch('ada', '30m')
    */
   touch(key: K, ttl: Duration | 'forever', options?: AckOptions): Promise<boolean>
   /**
-   * Deletes the value. Returns true if there was one, or with `soft`, a fresh one. The result of a running load is not
-   * stored.
+   * Deletes the value of a key. If a load of the key is running, its result is not stored. If the cache has a `writer`,
+   * the delete is passed on to the origin. Use `invalidate` to drop only the cached value.
    *
-   * @example await products.delete('lamp')
+   * @returns True if there was a value, or with `soft`, a fresh value.
+   * @throws `ERR_MESH_WRITER` if the cache has a `writer`, and it fails or times out.
+   * @example
+   * await carts.delete('ada')
    */
   delete(key: K, options?: DeleteOptions): Promise<boolean>
   /**
-   * Deletes many values. Returns the results of `delete`, in the order of the keys.
+   * Deletes many keys as `delete` does. The batch is not atomic.
    *
-   * @example await products.deleteMany(['lamp', 'desk'])
+   * @returns The result of `delete` for each key, in the order of the keys.
+   * @throws `ERR_MESH_PARTIAL` if keys fail. The `PartialError` has the results in `values`, and the failures by
+   *   position in `errors`.
+   * @example
+   * await carts.deleteMany(['ada', 'bob'])
    */
   deleteMany(keys: readonly K[], options?: DeleteOptions): Promise<boolean[]>
   /**
-   * Drops the value because its row in the origin has changed. It does not call `writer`. Returns true if there was a
-   * value, or with `soft`, a fresh one.
+   * Drops a cached value because its row has changed in the origin. Unlike `delete`, it never calls the `writer`.
    *
-   * With the `version` of the row, reports that come twice or late do nothing. After a crash or a move of the key, one
-   * of them may drop the value once more.
+   * If you pass the `version` of the row, duplicate and late notifications are ignored. After a crash, or after the key
+   * has moved to another member, one of them may drop the value once more.
    *
-   * @example await products.invalidate('lamp', { version: row.version })
+   * @returns True if there was a value, or with `soft`, a fresh value.
+   * @example
+   * const row = await db.saveProduct({ id: 'lamp', price: 35 })
+   * await products.invalidate(row.id, { version: row.version })
    */
   invalidate(key: K, options?: InvalidateOptions): Promise<boolean>
   /**
-   * Drops all values, or those under `prefix`, in all members. Results of running loads are not stored. If a member
-   * does not confirm in time, the call fails with ERR_MESH_PARTIAL. The other side of a split follows when the split
-   * heals.
+   * Drops all values of this cache, or those whose keys begin with `prefix`, on all members. The results of running
+   * loads are not stored. During a network partition, the other side is cleared when it reconnects.
    *
-   * With `soft`, the values become stale instead. This misses the other side of a split.
+   * With `soft`, the values become stale instead. A soft clear does not reach the other side of a partition.
    *
-   * @example await products.clear({ prefix: 'shoes:' })
+   * @throws `ERR_MESH_PARTIAL` if a member does not confirm in time. It may still serve old values, so try again.
+   * @example
+   * await pages.clear({ prefix: '/blog/' })
    */
   clear(options?: ClearOptions): Promise<void>
   /**
-   * Drops all values of this cache with one of these tags, in all members. If a member does not confirm in time, the
-   * call fails with ERR_MESH_PARTIAL. A running load returns such a value only to callers from before its begin.
+   * Invalidates every value of this cache that has one of these tags, on all members. If a running load produces such a
+   * value, it is returned only to callers that asked before the load began.
    *
-   * @example await products.invalidateTag('summer')
+   * @throws `ERR_MESH_PARTIAL` if a member does not confirm in time. It may still serve old values, so try again.
+   * @example
+   * await pages.set('/lamp', await render('/lamp'), { tags: ['product:lamp'] })
+   * await pages.invalidateTag('product:lamp')
    */
   invalidateTag(tag: string | readonly string[], options?: DeleteOptions): Promise<void>
   /**
-   * Waits until backups have what this member has written to this cache. It covers only writes that have resolved, so
-   * await them first. By default it waits for all `backups` of the cache.
+   * Waits until this member's writes to the cache have been replicated, like `WAIT` in Redis. It covers only writes
+   * that have already resolved, so await them first. By default it waits for all `backups` of the cache.
    *
-   * If too few have it in time, it fails with ERR_MESH_BACKUPS. It also fails if a member that took a write has
-   * exited without handing its records over, because its backups are not known then. With `regions: true`, it also waits
-   * until the other regions have heard of it, and the error names those that have not.
-   *
-   * @example await carts.waitForBackups()
+   * @returns The number of backups that have the writes, in `acked`.
+   * @throws `ERR_MESH_BACKUPS` if too few backups confirm in time, or if a member that accepted a write has exited
+   *   without handing over its records. With `regions: true`, the error's `missing` names the regions that have not
+   *   confirmed.
+   * @example
+   * await carts.set('ada', ['lamp'])
+   * await carts.set('bob', ['desk'])
+   * await carts.waitForBackups({ timeout: '2s' })
    */
   waitForBackups(options?: WaitForBackupsOptions): Promise<{ readonly acked: number }>
   /**
-   * Explains the state of a key: its primary, what is stored, its load, and its latest events.
+   * Describes the state of a key for debugging: which member is its primary, what is stored, whether it is being
+   * loaded, and what has happened to it recently.
    *
-   * @example await products.explain('lamp')
+   * @example
+   * const { primary, entry, lastEvents } = await products.explain('lamp')
    */
   explain(key: K, options?: CallOptions): Promise<Explanation>
   /**
-   * Iterates over the keys that have a value, page by page. `timeout` applies to each page. A key comes exactly once,
-   * unless a member is lost. A key that is added or deleted meanwhile may be missing.
+   * Iterates over the keys that have a value. It fetches them page by page, and `timeout` applies to each page. Each
+   * key appears exactly once, unless a member fails. Keys that are added or deleted during the iteration may be
+   * missing.
    *
-   * @example for await (const key of products.keys()) …
+   * @example
+   * for await (const url of pages.keys({ prefix: '/blog/' })) console.log(url)
    */
   keys(options?: PrefixOptions): AsyncIterable<K>
   /**
-   * Returns up to some thousand keys, and the cursor for the next call. Begin with 0. After the last keys, the cursor is 0
-   * again. Any process can go on with it, so it suits pages of an HTTP API. Otherwise `keys` is simpler.
+   * Returns one page of up to a few thousand keys, like `SCAN` in Redis. Any process can continue from the cursor, so
+   * it suits pagination in an HTTP API. Within one process, `keys` is simpler.
    *
-   * @example const { keys, cursor } = await products.scan(0)
+   * @param cursor 0 for the first page, and then the cursor that the previous call returned.
+   * @returns The keys and the next cursor, which is 0 after the last page.
+   * @example
+   * let cursor = 0
+   * do {
+   *   const page = await products.scan(cursor)
+   *   console.log(page.keys)
+   *   cursor = page.cursor
+   * } while (cursor !== 0)
    */
   scan(cursor: number, options?: CallOptions): Promise<{ readonly keys: K[]; readonly cursor: number }>
   /**
-   * Iterates over keys and values, as `keys` does.
+   * Iterates over the keys and their values, with the same guarantees as `keys`. It never calls the loader.
    *
-   * @example for await (const [key, value] of products.entries()) …
+   * @example
+   * for await (const [user, items] of carts.entries()) console.log(user, items.length)
    */
   entries(options?: PrefixOptions): AsyncIterable<readonly [K, V]>
   /**
-   * Returns the number of keys that have a value. It asks all members for their keys, so it is slow in a large cache.
+   * Counts the keys that have a value. It lists the keys of all members to do so, which is slow in a large cache.
    *
-   * @example await products.size()
+   * @example
+   * const blogPages = await pages.size({ prefix: '/blog/' })
    */
   size(options?: PrefixOptions): Promise<number>
   /**
    * Returns the metrics of this cache in this process. It does no I/O.
    *
-   * @example products.stats().hitRatio
+   * @example
+   * console.log(products.stats().hitRatio)
    */
   stats(): CacheStats
   /**
-   * Calls `listener` for events in this member. Other members have their own. Returns a function that removes it.
+   * Calls `listener` for each event of this type that happens in this member. Events of other members are not
+   * forwarded. `CacheEvents` lists the events.
    *
-   * @example products.on('loadError', ({ key, error }) => …)
+   * @returns A function that removes the listener.
+   * @example
+   * const stop = products.on('loadError', ({ key, error }) => console.error(key, error.cause))
    */
   on<E extends keyof CacheEvents<K>>(event: E, listener: (event: CacheEvents<K>[E]) => void): () => void
 }
 
-/** A cache with a loader. `get` loads a missing value, and its type is what `load` returns. */
+/**
+ * A cache that was declared with `load`. It has all methods of `Cache`, and its reads load missing values. `R` is the
+ * type that the loader returns.
+ */
 export interface LoadingCache<R, K extends Key = string>
   extends Omit<Cache<Exclude<R, undefined>, K>, 'get' | 'getMany'> {
-  /** Tells the mesh which keys exist. All others are not loaded. It needs the option `keyFilter`. */
+  /** Tells the mesh which keys exist, so that others are not loaded. It requires the option `keyFilter`. */
   readonly keyFilter: KeyFilter<K>
   /**
-   * Returns the value, and loads it if it is missing.
+   * Returns the value of a key, and loads it if it is missing. Concurrent callers in all processes share one load. If
+   * the primary of the key does not answer, this process calls the loader itself, so reads keep working during a
+   * failure.
    *
-   * @example await products.get('lamp')
+   * @throws `ERR_MESH_LOAD` if the loader fails. The error is a `LoadError`, and its `cause` describes what the loader
+   *   threw.
+   * @throws `ERR_MESH_LOAD_TIMEOUT` if the loader takes longer than `loadTimeout`.
+   * @throws `ERR_MESH_BACKOFF` if the last load of this key has just failed, or the circuit breaker is open.
+   * @example
+   * const lamp = await products.get('lamp')
+   *
+   * // Stops waiting after 200 ms, and accepts no stale value.
+   * const desk = await products.get('desk', { timeout: '200ms', allowStale: false })
    */
   get(key: K, options?: GetOptions & { load?: true }): Promise<R>
+  /** With `load: false`, a missing value is not loaded, and the result is undefined. */
   get(key: K, options: GetOptions): Promise<R | undefined>
   /**
-   * Returns the values in the order of the keys, and loads the missing ones.
+   * Reads many keys, and loads the missing ones. If the cache has `loadMany`, they are loaded in batches.
    *
-   * @example await products.getMany(['lamp', 'desk'])
+   * @returns The values in the order of the keys.
+   * @throws `ERR_MESH_PARTIAL` if keys fail. The `PartialError` has the results in `values`, and the failures by
+   *   position in `errors`.
+   * @throws `ERR_MESH_VALUE_TOO_LARGE` if the values together exceed `maxBytes`.
+   * @example
+   * const [lamp, desk] = await products.getMany(['lamp', 'desk'])
    */
   getMany(keys: readonly K[], options?: GetManyOptions & { load?: true }): Promise<R[]>
+  /** With `load: false`, missing values are not loaded, and their results are undefined. */
   getMany(keys: readonly K[], options: GetManyOptions): Promise<(R | undefined)[]>
   /**
-   * Loads the value now, once in the whole mesh, even if one is stored. It joins a load that is running.
+   * Reloads a key now, even if it has a fresh value. If a load of the key is already running anywhere in the mesh, the
+   * call shares its result. So after a change in the origin, use `invalidate` instead.
    *
-   * @example await products.refresh('lamp')
+   * @returns The loaded value.
+   * @throws `ERR_MESH_LOAD` if the loader fails. The error is a `LoadError`, and its `cause` describes what the loader
+   *   threw.
+   * @throws `ERR_MESH_LOAD_TIMEOUT` if the loader takes longer than `loadTimeout`.
+   * @throws `ERR_MESH_BACKOFF` if the last load of this key has just failed, or the circuit breaker is open.
+   * @example
+   * const lamp = await products.refresh('lamp')
    */
   refresh(key: K, options?: CallOptions): Promise<R>
   /**
-   * Loads the missing values of many keys, at `rate`. Loads that callers wait for go first. A failed load is counted,
-   * and the others go on. `on('warm')` tells the progress.
+   * Preloads the keys that have no value yet, at a limited `rate`. Loads that other callers are waiting for take
+   * priority. A failed load is counted in the result and does not stop the others. The `warm` event reports the
+   * progress.
    *
-   * @example await products.warm(popularIds, { rate: 100 })
+   * @param keys An array, or any other iterable or stream of keys.
+   * @example
+   * const { loaded, failed } = await products.warm(await db.bestsellerIds(), { rate: 100 })
    */
   warm(keys: Iterable<K> | AsyncIterable<K>, options?: WarmOptions): Promise<WarmResult>
 }
 
 /**
- * Events in this member. Those of keys come after the change, outside the async context of any caller. If thousands
- * come at once, some are dropped.
+ * The events of `cache.on`, each with the value that its listener receives. Events about keys are emitted after the
+ * change, outside the async context of any caller. If thousands occur at once, some are dropped.
  */
 export interface CacheEvents<K extends Key = string> {
   /** A load in this process has returned a value, and the value was stored. `ms` is the time that the loader took. */
   load: { readonly key: K; readonly ms: number }
   /**
-   * A load in this process has failed or took too long. `error` is what a waiting caller gets, and its `cause` is the
-   * error of the loader. It also comes if all callers get an old value.
+   * A load in this process has failed or timed out. `error` is what a waiting caller gets, and its `cause` is the error
+   * of the loader. It is also emitted if all callers are served a stale value.
    */
   loadError: { readonly key: K; readonly error: MeshError }
   /**
-   * `key`: a key was deleted, or emptied because nobody knows what the origin has. This member is its primary, or had a
-   * near copy. `tag`: a tag was invalidated. `clear`: the cache was cleared, or a prefix of it.
+   * With `key`: a key was deleted, or dropped because the state of the origin is unknown, and this member is its
+   * primary or had a near copy. With `tag`: a tag was invalidated. With `clear`: the cache or a prefix of it was
+   * cleared.
    */
   invalidate: { readonly key: K } | { readonly tag: string } | { readonly clear: true }
   /**
-   * A value of this member was dropped to make room, or because its time was over. The next read or sweep finds an
-   * expired value, so its event may be late. A write may prevent it. Moves may lose or repeat it.
+   * A value of this member was evicted to free memory (`'size'`), or has expired (`'ttl'`). Expiry is noticed by the
+   * next read or sweep, so the event may be late, and a write may prevent it. While keys move, it may be lost or
+   * repeated.
    */
   evict: { readonly key: K; readonly reason: 'size' | 'ttl' }
   /**

@@ -13,15 +13,16 @@ import { ELAPSED_MS, type LifetimeTerms } from '../store/lifetime.ts'
 import { parseVersion } from '../store/version.ts'
 import { acksOf, type BackupAcks, checkNames, checkSignal, timerMs } from './validate.ts'
 
+/** The options that almost every asynchronous call accepts. */
 export interface CallOptions {
   /** Cancels the wait of this call, which then rejects with the reason of the signal. A write may still be applied. */
   signal?: AbortSignal | undefined
   /**
-   * The most time that this call may take, with the loads that it waits for. By default, it has two and a half
-   * times the `timeout` of the mesh, and `getMany` up to twice that. Loads and `writer` calls have their own time.
+   * The maximum duration of this call, including the loads that it waits for. The default is two and a half times the
+   * `timeout` of the mesh, and up to twice that for `getMany`. Loads and `writer` calls then have their own timeouts.
    *
-   * In `setMany`, `deleteMany` and `warm` it applies to each key. The function of a late `update` goes on, but its
-   * result is not written.
+   * In `setMany`, `deleteMany` and `warm`, it applies to each key. If `update` times out, its function keeps running,
+   * but the result is not written.
    */
   timeout?: Duration | undefined
 }
@@ -32,16 +33,17 @@ export interface GetOptions extends CallOptions {
   /** False never returns a stale value, even if the cache allows it. Default true. */
   allowStale?: boolean | undefined
   /**
-   * 'near': a near copy in this process may answer. 'primary': the primary of the key is asked, or a backup if the primary
-   * does not answer. That matters only while keys move or a member fails, when a copy can lag. Default 'near'.
+   * With 'near', a copy in the near cache of this process may answer. With 'primary', the primary of the key is asked,
+   * or a backup if the primary does not answer. They differ only while keys move or a member fails, when a near copy
+   * can lag. Default 'near'.
    */
   from?: ReadFrom | undefined
 }
 
 export interface GetManyOptions extends GetOptions {
   /**
-   * The most bytes of all values together. A value that is a list, set or map counts 32 more for each item. With more, the
-   * call fails with ERR_MESH_VALUE_TOO_LARGE. Default no limit.
+   * The maximum size of all values together, above which the call fails with `ERR_MESH_VALUE_TOO_LARGE`. A list, set or
+   * map counts 32 extra bytes for each item. No limit by default.
    */
   maxBytes?: Bytes | undefined
 }
@@ -51,23 +53,24 @@ type ReadFrom = (typeof READ_FROM)[number]
 
 /** How the value of this call is stored. */
 export interface EntryOptions extends CallOptions {
-  /** How long this value is fresh. If it is loaded, `jitter` shortens that. Default the `ttl` of the cache. */
+  /** How long this value stays fresh. For a loaded value, `jitter` shortens it. Defaults to the `ttl` of the cache. */
   ttl?: Duration | 'forever' | undefined
   /**
-   * When the TTL of this value expires, instead of `ttl`: milliseconds since 1970, as `Date.now()` gives them. Stale
-   * windows begin then. A time that has passed deletes the value. `jitter` may make a loaded value expire sooner.
+   * When the TTL ends, as a timestamp like `Date.now()`. Use it instead of `ttl`. Stale windows begin at that time, and
+   * a time in the past deletes the value. `jitter` may make a loaded value expire sooner.
    */
   expiresAt?: number | undefined
-  /** `invalidateTag` drops all values with the same tag. Default the result of the `tags` option of the cache. */
+  /** Tags by which `invalidateTag` finds this value. Defaults to the result of the cache's `tags` function. */
   tags?: readonly string[] | undefined
 }
 
 export interface AckOptions extends CallOptions {
   /**
-   * Backups that must have the write before this call resolves: a number up to `backups`, 'all' or 'quorum'. With fewer
-   * members, fewer are enough. If too few have it in time, the call fails with ERR_MESH_BACKUPS, but the write stays.
+   * How many backups must confirm the write before the call resolves: a number up to `backups`, 'all' or 'quorum'. A
+   * mesh with fewer members needs fewer. If too few confirm in time, the call fails with `ERR_MESH_BACKUPS`, but the
+   * write is not undone.
    *
-   * Default the `backupAcks` of the cache, and for `waitForBackups` its `backups`.
+   * Defaults to the `backupAcks` of the cache, and in `waitForBackups` to its `backups`.
    */
   backupAcks?: BackupAcks | undefined
 }
@@ -96,14 +99,14 @@ export interface InvalidateOptions extends DeleteOptions {
 }
 
 export interface WarmOptions extends CallOptions {
-  /** Keys a second, whether they must be loaded or not. Default 1000. */
+  /** How many keys are processed per second, whether or not they have to be loaded. Default 1000. */
   rate?: number | undefined
 }
 
 export interface PrefixOptions extends CallOptions {
   /**
-   * The beginning of string keys, or the first parts of array keys, each part as a whole. Leave it out for all keys.
-   * Undefined is refused, because it is more likely a missing name.
+   * Selects string keys that begin with this string, or array keys that begin with these parts. Omit it to select all
+   * keys. An explicit undefined is refused, because it is probably a mistake.
    */
   prefix?: string | readonly KeyPart[]
 }

@@ -24,61 +24,85 @@ import {
 import { clearKeys } from './calls/clears.ts'
 import { addressOf, awaitedAcksOf, removeOf, waitLimitsOf } from './requests.ts'
 
+/** The state of one key of a counter. */
 export interface Count {
+  /** The current count. */
   readonly value: number
   /** When the count expires, comparable with `Date.now()`. Infinity if its TTL is 'forever'. */
   readonly expiresAt: number
 }
 
 /**
- * One number for each key. Its TTL begins with the first `add`, and later ones do not extend it. So a count is the
- * window of a rate limiter.
+ * A distributed counter with one number per key. The TTL of a key begins with its first `add`, and later ones do not
+ * extend it, so each count is a fixed window for rate limiting.
  *
- * An `add` never counts twice. A crash may lose the last adds. After a split, the count of one side is kept.
+ * An `add` is never counted twice. A crash can lose the most recent ones, and after a network partition the count of
+ * one side is kept.
  */
 export interface Counter<K extends Key = Key> {
+  /** The name under which the counter was declared. */
   readonly name: string
   /**
-   * Adds 1, or `by`, which may be negative. Returns the sum, and when the count expires. A `ttl` holds if this call
-   * begins the count.
+   * Increments a count atomically. A key without a count starts at 0. The option `ttl` applies only if this call starts
+   * the count.
    *
-   * @example (await hits.add(ip)).value
+   * @param by The amount to add, which may be negative. Default 1.
+   * @returns The new count, and when it expires.
+   * @throws `ERR_MESH_VALUE` if the count would exceed the range of safe integers. Nothing was added.
+   * @throws `ERR_MESH_BACKUPS` if the change was made, but fewer backups than `backupAcks` confirmed it in time.
+   * @example
+   * const { value, expiresAt } = await hits.add('203.0.113.7')
+   * if (value > 100) console.log(`Too many requests. Try again in ${expiresAt - Date.now()} ms.`)
    */
   add(key: K, by?: number, options?: AddOptions): Promise<Count>
   /**
-   * Returns the sum. It is 0 if nothing was added within the TTL.
+   * Returns the count of a key, or 0 if nothing was added within the TTL.
    *
-   * @example await hits.get(ip)
+   * @example
+   * const remaining = 100 - (await hits.get('203.0.113.7'))
    */
   get(key: K, options?: CallOptions): Promise<number>
   /**
-   * Returns the sum, and when the count expires. Undefined if nothing was added within the TTL.
+   * Returns the count of a key and when it expires, or undefined if nothing was added within the TTL.
    *
-   * @example await hits.getEntry(ip)
+   * @example
+   * const count = await hits.getEntry('203.0.113.7')
+   * if (count !== undefined) console.log(count.value, new Date(count.expiresAt))
    */
   getEntry(key: K, options?: CallOptions): Promise<Count | undefined>
   /**
-   * Replaces the count in one step, and begins a new TTL. Later adds go on from `value`.
+   * Replaces a count atomically, and starts a new TTL. Later calls of `add` continue from `value`.
    *
-   * @example await hits.set(ip, 100, { ttl: '15m' })
+   * @throws `ERR_MESH_BACKUPS` if the change was made, but fewer backups than `backupAcks` confirmed it in time.
+   * @example
+   * // Uses up the limit of this client for 15 minutes.
+   * await hits.set('203.0.113.7', 100, { ttl: '15m' })
    */
   set(key: K, value: number, options?: AddOptions): Promise<void>
   /**
-   * Sets the count to 0. The next `add` begins a new TTL.
+   * Resets a count to 0. The next `add` starts a new TTL.
    *
-   * @example await hits.reset(ip)
+   * @example
+   * await hits.reset('203.0.113.7')
    */
   reset(key: K, options?: CallOptions): Promise<void>
   /**
-   * Sets all counts to 0, or those under `prefix`, in all members.
+   * Resets all counts, or those whose keys begin with `prefix`, on all members.
    *
-   * @example await hits.clear()
+   * @throws `ERR_MESH_PARTIAL` if a member does not confirm in time. It may still serve old values, so try again.
+   * @example
+   * await hits.clear({ prefix: '203.0.113.' })
    */
   clear(options?: PrefixOptions): Promise<void>
   /**
-   * Waits until backups, by default all, have each `add`, `set` and `reset` of this member that has resolved.
+   * Waits until each `add`, `set` and `reset` of this member that has already resolved is replicated. By default it
+   * waits for all `backups` of the counter.
    *
-   * @example await hits.waitForBackups()
+   * @returns The number of backups that have the changes, in `acked`.
+   * @throws `ERR_MESH_BACKUPS` if too few backups confirm in time.
+   * @example
+   * await hits.add('203.0.113.7')
+   * await hits.waitForBackups()
    */
   waitForBackups(options?: AckOptions): Promise<{ readonly acked: number }>
 }

@@ -2,40 +2,58 @@
 import type { Member } from './member.ts'
 
 /**
- * Messages to all processes that listen. Those of one publisher arrive in order and at most once. They are not stored:
- * a process that was frozen or cut off misses some, and `onGap` tells it. A client (`listen: false`) hears no other client.
+ * A publish/subscribe channel between the processes of a mesh. The messages of each publisher arrive in order and at
+ * most once.
+ *
+ * Messages are not stored. A process that was paused or disconnected can miss some, and `onGap` tells it so. A client
+ * (`listen: false`) does not receive the messages of other clients.
  */
 export interface Topic<T> {
+  /** The name that was passed to `mesh.topic`. */
   readonly name: string
   /**
-   * Sends a message of up to 16 MB to all listeners, also in this process. If 32,768 messages or 64 MB wait, the oldest
-   * are dropped.
+   * Sends a message to all listeners, including those in this process. It does not wait for delivery. If 32,768
+   * messages or 64 MB are waiting to be sent, the oldest are dropped.
    *
-   * @example news.publish('sale')
+   * @throws `ERR_MESH_VALUE` if the message cannot be encoded.
+   * @throws `ERR_MESH_VALUE_TOO_LARGE` if the encoded message is larger than 16 MiB.
+   * @example
+   * news.publish('The sale has begun')
    */
   publish(message: T): void
   /**
-   * Waits until the other processes have received the messages of this one and know its subscriptions, for 10 s at most.
+   * Waits until the other processes have received the messages that this one has published, and know about its
+   * subscriptions. It waits for 10 s at most.
    *
-   * @example await news.flush()
+   * @example
+   * news.publish('The import has finished')
+   * await news.flush()
    */
   flush(): Promise<void>
   /**
-   * Calls `listener` with each new message and its publisher. The returned function unsubscribes.
+   * Subscribes to the topic. `listener` receives each new message, and the member that published it.
    *
-   * @example news.on(text => …)
+   * @returns A function that unsubscribes.
+   * @example
+   * const unsubscribe = news.on((text, from) => console.log(`${from.host}: ${text}`))
    */
   on(listener: (message: T, from: Member) => void): () => void
   /**
-   * Calls `listener` when this process may have missed messages while it listened. The returned function removes it.
+   * Calls `listener` when this process may have missed messages while it was subscribed. Use it to rebuild any state
+   * that you derive from the messages.
    *
-   * @example news.onGap(() => reloadAll())
+   * @returns A function that removes the listener.
+   * @example
+   * const rendered = new Map<string, string>()
+   * news.on(url => rendered.delete(url))
+   * news.onGap(() => rendered.clear())
    */
   onGap(listener: () => void): () => void
   /**
-   * Returns the members that listen to this topic and can be reached now, including this one.
+   * Returns the members that subscribe to this topic and are currently reachable, including this one if it subscribes.
    *
-   * @example news.subscribers().length
+   * @example
+   * console.log(`${news.subscribers().length} processes are listening`)
    */
   subscribers(): Member[]
 }

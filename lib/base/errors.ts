@@ -122,6 +122,7 @@ export const ERROR_CODES = {
   }
 } as const satisfies Record<string, ErrorMeaning>
 
+/** The `code` of a `MeshError`, such as `'ERR_MESH_TIMEOUT'`. */
 export type ErrorCode = keyof typeof ERROR_CODES
 
 /** Marks the errors of every copy of this package in the process. `instanceof` knows only those of its own copy. */
@@ -137,11 +138,17 @@ export interface ErrorDetail {
   readonly retryable?: boolean | undefined
 }
 
+/** The base class of the errors of cachemesh. Use `isMeshError` and `code` to tell them apart. */
 export class MeshError extends Error {
+  /** Identifies the kind of error. Unlike the message, it is stable across releases. */
   readonly code: ErrorCode
+  /** True if the same call may succeed when it is repeated. */
   readonly retryable: boolean
+  /** The name of the cache, if the error concerns one. */
   readonly cache?: string
+  /** The key, if the error concerns one. */
   readonly key?: string
+  /** The id of the member, if the error concerns one. */
   readonly member?: string
   /** Set if the change may have been made. Without it, the failed change was not made. */
   readonly outcome?: 'unknown'
@@ -164,6 +171,7 @@ export class MeshError extends Error {
  * the error, and its fields that are strings, numbers or booleans.
  */
 export class LoadError extends MeshError {
+  /** A copy of the error that the loader threw. */
   declare readonly cause: Error & Record<string, unknown>
 
   constructor(message: string, cause: Error, detail: ErrorDetail = {}) {
@@ -188,9 +196,13 @@ export interface CopyState {
 
 /** Fewer backups have a change than its caller waits for. If `written` is true, the change was made and stays. */
 export class BackupsError extends MeshError implements CopyState {
+  /** True if the primary has the change. False if the member that accepted it has departed. */
   readonly written: boolean
+  /** The number of backups that have confirmed the change. */
   readonly acked: number
+  /** The number of backups that the call waited for. */
   readonly wanted: number
+  /** The ids of the members that have not confirmed, or the names of regions. */
   readonly missing: readonly string[]
 
   constructor(message: string, { written, acked, wanted, missing }: CopyState, detail: ErrorDetail = {}) {
@@ -209,7 +221,9 @@ export class BackupsError extends MeshError implements CopyState {
  * `member`.
  */
 export class PartialError extends MeshError {
+  /** The results, each at the position of its key. */
   readonly values: readonly unknown[]
+  /** The failures, by position. */
   readonly errors: ReadonlyMap<number, Error>
 
   constructor(
@@ -234,8 +248,22 @@ interface ErrorClasses {
 
 type ErrorWith<C extends ErrorCode> = C extends keyof ErrorClasses ? ErrorClasses[C] : MeshError & { readonly code: C }
 
-/** True for an error of this package, also if another copy of the package in this process has made it. */
+/**
+ * Checks whether a value is an error of cachemesh with this code, and narrows its type. Unlike `instanceof`, it also
+ * recognizes errors from another copy of the package in the same process.
+ *
+ * @example
+ * import { isMeshError } from 'cachemesh'
+ *
+ * try {
+ *   await products.get('lamp')
+ * } catch (error) {
+ *   if (!isMeshError(error, 'ERR_MESH_LOAD')) throw error
+ *   console.error('The database query failed:', error.cause.message)
+ * }
+ */
 export function isMeshError<C extends ErrorCode>(error: unknown, code: C): error is ErrorWith<C>
+/** Without a code, it accepts any error of cachemesh. */
 export function isMeshError(error: unknown, code?: ErrorCode): error is MeshError
 export function isMeshError(error: unknown, code?: ErrorCode): error is MeshError {
   if (typeof error !== 'object' || error === null || !(BRAND in error)) return false

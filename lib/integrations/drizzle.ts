@@ -53,7 +53,16 @@ type Marks = readonly (true | string | undefined)[]
 /** Drizzle does not tell `put` which `get` came before it. But both run in the async context of their query. */
 const queries = new AsyncLocalStorage<{ readonly resultKey: string; readonly marks: Marks }>()
 
-/** Returns the `cache` option of Drizzle. Pass `db.$cache.invalidate` the tables that other programs have changed. */
+/**
+ * Creates the value for Drizzle's `cache` option. A write through Drizzle invalidates the cached results of its tables
+ * in all processes. If another program changes a table, pass it to `db.$cache.invalidate`.
+ *
+ * @example
+ * import { drizzleCache } from 'cachemesh/drizzle'
+ * import { drizzle } from 'drizzle-orm/node-postgres'
+ *
+ * const db = drizzle('postgres://localhost/shop', { cache: drizzleCache(mesh, { ttl: '10m' }) })
+ */
 export function drizzleCache(mesh: Mesh, options: DrizzleOptions): DrizzleCache {
   checkMesh(mesh)
   const {

@@ -11,13 +11,23 @@ import type { Health, Mesh } from '../index.ts'
 import { checkMesh } from './shared/check-mesh.ts'
 
 export interface HealthOptions {
-  /** Default '/livez'. */
+  /** The path of the liveness probe. Default '/livez'. */
   readonly livePath?: string
-  /** Default '/readyz'. */
+  /** The path of the readiness probe. Default '/readyz'. */
   readonly readyPath?: string
 }
 
-/** Returns a handler for `node:http`, Express and others. It returns false for all other paths, and calls `next`. */
+/**
+ * Creates a request handler that answers liveness and readiness probes with status 200 or 503, and with `mesh.health()`
+ * as JSON.
+ *
+ * @returns A handler `(request, response, next?) => boolean` for `node:http`, Express and similar frameworks. For any
+ *   other path, it calls `next` and returns false.
+ * @example
+ * import { healthHandler } from 'cachemesh/health'
+ *
+ * app.use(healthHandler(mesh))
+ */
 export function healthHandler(mesh: Mesh, { livePath = '/livez', readyPath = '/readyz' }: HealthOptions = {}) {
   checkMesh(mesh)
   const verdictOf: ReadonlyMap<string, keyof Health> = new Map([

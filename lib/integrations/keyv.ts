@@ -29,14 +29,27 @@ export interface KeyvStoreOptions extends Omit<CacheOptions<unknown, StoreKey>, 
   ttl?: CacheOptions<unknown, StoreKey>['ttl'] | undefined
 }
 
-/** Makes the store of one `Keyv`. Each needs its own, because Keyv writes its namespace into the store. */
+/**
+ * Creates a store for Keyv 5 or 6. Each `Keyv` instance needs its own store, because Keyv writes its namespace into it.
+ * A read that fails or is too slow counts as a miss, and emits an `error` event.
+ *
+ * @example
+ * import { keyvStore } from 'cachemesh/keyv'
+ * import Keyv from 'keyv'
+ *
+ * const prices = new Keyv({ store: keyvStore(mesh), namespace: 'prices' })
+ * prices.on('error', error => console.warn(error))
+ */
 export function keyvStore(mesh: Mesh, options: KeyvStoreOptions = {}): KeyvStore {
   checkMesh(mesh)
   const { name = 'keyv', ttl = 'forever', ...rest } = options
   return new KeyvStore(mesh, mesh.cache<unknown, StoreKey>(name, { ...rest, ttl }))
 }
 
-/** Keyv 6 recognizes a store by its async functions. */
+/**
+ * The store that `keyvStore` returns. Only Keyv calls its methods, which are async because Keyv 6 recognizes a store by
+ * that.
+ */
 export class KeyvStore extends EventEmitter<{ error: [unknown] }> {
   /** Keyv 5 has an `iterator` only for the dialects that it knows. */
   readonly opts = { dialect: 'redis' }

@@ -48,34 +48,48 @@ export interface OnceOptions {
   readonly ttl?: Duration | undefined
 }
 
+/**
+ * The locks of a mesh. Each lock is a lease that its holder renews. A holder that stalls can lose it, and both sides of
+ * a network partition can grant it, so the work receives an abort signal and a fencing token.
+ */
 export interface Locks {
   /**
-   * Waits for the lock, runs `work`, and releases the lock when `work` has settled. Returns the result of `work`. Callers
-   * in one process get the lock in the order of their calls. A lock is not reentrant.
+   * Waits for the lock, runs `work`, and releases the lock when `work` has settled. Returns the result of `work`.
+   * Callers in one process get the lock in the order of their calls. A lock is not reentrant.
    *
-   * @example await locks.using(`import:${shop}`, ({ signal }) => importProducts(shop, signal))
+   * @throws `ERR_MESH_LOCK_TIMEOUT` if the lock was not acquired within `wait`. The work has not run.
+   * @example
+   * await locks.using('import', ({ signal, token }) => importProducts(signal, token), { wait: '1m' })
    */
   using<T>(name: string, work: (lease: Lease) => Awaitable<T>, options?: UsingOptions): Promise<T>
   /**
    * Takes the lock if it is free, and returns undefined otherwise. The lock renews itself until you release it.
    *
-   * @example await using lock = await locks.tryAcquire('reindex')
+   * @throws `ERR_MESH_MIN_MEMBERS` if this process sees fewer members than `minMembers`.
+   * @example
+   * await using lock = await locks.tryAcquire('import')
+   * if (lock !== undefined) await importProducts(lock.signal)
    */
   tryAcquire(name: string, options?: LeaseOptions): Promise<Lock | undefined>
   /**
-   * Makes this process a candidate for leader. `work` is called each time that it becomes the leader, and must stop what
-   * it has started when the `signal` of the lease aborts. The process stays the leader even if `work` returns. If `work`
-   * throws, it logs a warning and steps down, and is a candidate again a second later.
+   * Makes this process a candidate for leader. `work` is called each time that it becomes the leader, and must stop
+   * what it has started when the `signal` of the lease aborts. The process stays the leader even if `work` returns. If
+   * `work` throws, it logs a warning and steps down, and is a candidate again a second later.
    *
-   * @example const leadership = locks.lead('outbox', ({ signal }) => relayOutbox(signal))
+   * @example
+   * const leadership = locks.lead('outbox', ({ signal }) => relayOutbox(signal))
    */
   lead(name: string, work: (lease: Lease) => Awaitable<unknown>, options?: LeaseOptions): Leadership
   /**
-   * Runs `work` in only one of the processes that call this with the same name, which should contain the time of the tick.
-   * Returns true in that process, when `work` has finished, and false in the others. If `work` fails, or its process
-   * crashes, no other process runs it instead.
+   * Runs `work` in only one of the processes that call this with the same name, which should contain the time of the
+   * tick. Returns true in that process, when `work` has finished, and false in the others. If `work` fails, or its
+   * process crashes, no other process runs it instead.
    *
-   * @example await locks.once(`cleanup:${tick.toISOString()}`, deleteOldCarts)
+   * @throws `ERR_MESH_MIN_MEMBERS` if this process sees fewer members than `minMembers`.
+   * @example
+   * // Every process runs this from its daily cron job.
+   * const day = new Date().toISOString().slice(0, 10)
+   * await locks.once(`cleanup:${day}`, () => db.query('DELETE FROM carts WHERE expires_at < now()'), { ttl: '1d' })
    */
   once(name: string, work: () => Awaitable<unknown>, options?: OnceOptions): Promise<boolean>
 }
@@ -83,7 +97,10 @@ export interface Locks {
 /**
  * Returns the locks of a mesh. All processes that use the same `name` share them.
  *
- * @example const locks = createLocks(mesh, { minMembers: 2 })
+ * @example
+ * import { createLocks } from 'cachemesh/lock'
+ *
+ * const locks = createLocks(mesh, { minMembers: 2 })
  */
 export function createLocks(mesh: Mesh, options?: LocksOptions): Locks {
   checkMesh(mesh)

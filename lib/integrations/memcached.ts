@@ -26,6 +26,16 @@ export interface MemcachedServerOptions extends Pick<CacheOptions<unknown, Store
   readonly name?: string | undefined
 }
 
+/**
+ * Starts a server that speaks the text protocol of Memcached, so that programs in other languages can use the mesh.
+ *
+ * @throws `ERR_MESH_OPTION` unless there is either a `path`, or a `port` with `insecure: true`.
+ * @throws `ERR_MESH_LISTEN` if the address cannot be listened on.
+ * @example
+ * import { serveMemcached } from 'cachemesh/memcached'
+ *
+ * const server = await serveMemcached(mesh, { path: './memcached.sock' })
+ */
 export async function serveMemcached(mesh: Mesh, options: MemcachedServerOptions): Promise<ProtocolServer> {
   checkMesh(mesh)
   const { path, port, host, insecure = false, name = 'memcached', ...cacheOptions } = options ?? {}

@@ -53,6 +53,10 @@ export interface MeshModuleAsyncOptions extends Pick<ModuleMetadata, 'imports'> 
   readonly isGlobal?: boolean
 }
 
+/**
+ * A Nest module that provides `CACHE_MANAGER` and `MESH`. It leaves the mesh when the application shuts down, which
+ * requires `app.close()` or `enableShutdownHooks()`.
+ */
 export class MeshModule {
   readonly #mesh: Mesh
 
@@ -60,10 +64,31 @@ export class MeshModule {
     this.#mesh = mesh
   }
 
+  /**
+   * Configures the module with fixed options. With `isGlobal`, all modules can inject the cache and the mesh.
+   *
+   * @example
+   * import { Module } from '@nestjs/common'
+   * import { MeshModule } from 'cachemesh/nest'
+   *
+   * @Module({ imports: [MeshModule.forRoot({ name: 'shop', cache: { ttl: '10m' } })] })
+   * export class AppModule {}
+   */
   static forRoot({ isGlobal = false, ...options }: MeshModuleOptions & { isGlobal?: boolean }): DynamicModule {
     return MeshModule.forRootAsync({ isGlobal, useFactory: () => options })
   }
 
+  /**
+   * Configures the module with options from a factory, which may be async and may inject other providers.
+   *
+   * @example
+   * import { MeshModule } from 'cachemesh/nest'
+   *
+   * const meshModule = MeshModule.forRootAsync({
+   *   inject: ['CONFIG'],
+   *   useFactory: (config: { meshSecret: string }) => ({ name: 'shop', secret: config.meshSecret })
+   * })
+   */
   static forRootAsync({ useFactory, inject = [], imports = [], isGlobal }: MeshModuleAsyncOptions): DynamicModule {
     if (typeof useFactory !== 'function') {
       throw new TypeError(
@@ -80,12 +105,20 @@ export class MeshModule {
     return { module: MeshModule, global: isGlobal === true, imports, providers, exports }
   }
 
-  /** Not in the constructor, because Nest also makes modules that it never shuts down. */
+  /**
+   * Not in the constructor, because Nest also makes modules that it never shuts down.
+   *
+   * @hidden
+   */
   onModuleInit(): void {
     addUser(this.#mesh, this)
   }
 
-  /** Nest calls it when the server has closed, but only after `app.close()` or with `enableShutdownHooks()`. */
+  /**
+   * Nest calls it when the server has closed, but only after `app.close()` or with `enableShutdownHooks()`.
+   *
+   * @hidden
+   */
   async onApplicationShutdown(): Promise<void> {
     await leaveIfLast(this.#mesh, this)
   }
@@ -114,7 +147,10 @@ interface WrapOptions {
  */
 const LIKE_CACHE_MANAGER = { errorBackoff: 0, loadTimeout: '1m', loadConcurrency: 1_000_000 } as const
 
-/** The `Cache` of cache-manager. Its methods are bound, because applications may take them apart. */
+/**
+ * The provider behind `CACHE_MANAGER`. It implements the `Cache` interface of cache-manager. Its methods are bound, so
+ * you can destructure them.
+ */
 export class MeshCacheManager implements Cache {
   /** There is no Keyv behind this cache. */
   readonly stores: Cache['stores'] = []

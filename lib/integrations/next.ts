@@ -17,7 +17,21 @@ import { NextMesh } from './next/next-mesh.ts'
 import { type ResponseHandler, responseHandler } from './next/responses.ts'
 import { type UseCacheHandler, useCacheHandler } from './next/use-cache.ts'
 
-/** Makes the handler with other options than the default export has. The process joins the mesh at the first request. */
+/**
+ * Creates the cache handler of Next.js with your own mesh options. Export it as the default of a file, and name that
+ * file in `cacheHandler` and `cacheHandlers`. The process joins the mesh at the first request.
+ *
+ * @example
+ * import { dns } from 'cachemesh'
+ * import { nextCache } from 'cachemesh/next'
+ *
+ * export default nextCache({
+ *   name: 'shop',
+ *   listen: '0.0.0.0:7700',
+ *   secret: process.env.MESH_SECRET,
+ *   discovery: [dns('shop-mesh', { port: 7700 })]
+ * })
+ */
 export function nextCache(options: MeshOptions): ResponseHandler & UseCacheHandler {
   const mesh = new NextMesh(() => sharedMesh(options))
   return Object.assign(responseHandler(mesh), useCacheHandler(mesh))
@@ -28,4 +42,5 @@ function nameOf(folder: string): string {
   return `next-${createHash('sha256').update(folder).digest('hex').slice(0, 8)}`
 }
 
+/** A ready-made handler for the processes on one host. The name of its mesh is derived from the working directory. */
 export default nextCache({ name: nameOf(process.cwd()) })

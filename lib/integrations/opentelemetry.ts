@@ -39,7 +39,16 @@ export interface OpenTelemetryOptions {
   readonly keys?: boolean
 }
 
-/** Begins to trace all meshes of this process. Returns a function that stops it. */
+/**
+ * Creates OpenTelemetry spans for the reads, writes and loads of all meshes in this process. Call it after your SDK has
+ * started.
+ *
+ * @returns A function that stops the tracing.
+ * @example
+ * import { traceWithOpenTelemetry } from 'cachemesh/opentelemetry'
+ *
+ * const stop = traceWithOpenTelemetry()
+ */
 export function traceWithOpenTelemetry({
   tracer = trace.getTracer('cachemesh'),
   keys = false

@@ -52,24 +52,46 @@ export interface CaughtUpOptions {
   readonly timeout?: Duration | undefined
 }
 
+/** The handle that `followPostgres` returns. */
 export interface Following {
   /** For how long the mesh may not have heard of changes, in milliseconds. Normally it is below a second or two. */
   readonly lagMs: number
   /**
-   * Resolves when all changes that were committed before the call have been invalidated in this region. Await it between
-   * a write and a read that must see the write. It works in any process, and usually takes 25 to 50 ms.
+   * Resolves when all changes that were committed before the call have been invalidated in this region. Await it
+   * between a write and a read that must see the write. It works in any process, and usually takes 25 to 50 ms.
    *
-   * @example await following.caughtUp()
+   * @throws `ERR_MESH_TIMEOUT` if the changes have not been processed within `timeout`.
+   * @example
+   * await db.query('UPDATE products SET price = 35 WHERE id = $1', ['lamp'])
+   * await following.caughtUp()
+   * const lamp = await products.get('lamp') // has the new price
    */
   caughtUp(options?: CaughtUpOptions): Promise<void>
-  /** Stops reading changes in this process. `mesh.leave()` does so too. */
+  /**
+   * Stops reading changes in this process. `mesh.leave()` does so too.
+   *
+   * @example
+   * await following.stop()
+   */
   stop(): Promise<void>
 }
 
 /**
- * Drops the values of rows that change in PostgreSQL. Call it in each process. It fails if a table, a trigger or a right
- * is missing. If the database does not answer, it goes on trying in the background. If no process has been reading, it
+ * Invalidates cached values when their rows change in PostgreSQL, whichever program changes them. Call it in every
+ * process, after you have installed the triggers from `setupSql`.
+ *
+ * If the database does not answer, it keeps trying in the background. If no process was following the database, it
  * first waits up to 5 s for the missed changes.
+ *
+ * @throws `ERR_MESH_OPTION` if a table, a trigger or a privilege is missing.
+ * @example
+ * import { followPostgres } from 'cachemesh/postgres'
+ * import pg from 'pg'
+ *
+ * const following = await followPostgres(mesh, {
+ *   connect: () => new pg.Client(process.env.DATABASE_URL),
+ *   tables: { products }
+ * })
  */
 export async function followPostgres(mesh: Mesh, options: PostgresOptions): Promise<Following> {
   checkMesh(mesh)

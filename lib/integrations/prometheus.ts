@@ -59,7 +59,16 @@ interface ScrapedMetric extends Omit<Metric, 'samples'> {
   samples(scrape: Scrape): Sample[]
 }
 
-/** Adds all metrics to a registry of `prom-client`. Returns a function that removes them. */
+/**
+ * Adds the metrics of the mesh to a `prom-client` registry.
+ *
+ * @returns A function that removes them again.
+ * @example
+ * import { collectMetrics } from 'cachemesh/prometheus'
+ * import { register } from 'prom-client'
+ *
+ * collectMetrics(mesh, register)
+ */
 export function collectMetrics(mesh: Mesh, register: MetricsRegistry, options: MetricsOptions = {}): () => void {
   checkMesh(mesh)
   const scrape = oncePerTurn(async () => (options.all ? scrapeOfAll(mesh, options) : ownScrape(mesh)))
@@ -79,8 +88,28 @@ export function collectMetrics(mesh: Mesh, register: MetricsRegistry, options: M
   }
 }
 
-/** All metrics in the text format of Prometheus, for an endpoint without `prom-client`. Send them as `text/plain`. */
+/**
+ * Returns the metrics of this member in the text format of Prometheus, for an endpoint without `prom-client`.
+ *
+ * @example
+ * import { metricsText } from 'cachemesh/prometheus'
+ *
+ * app.get('/metrics', (request, response) => {
+ *   response.type('text/plain').send(metricsText(mesh))
+ * })
+ */
 export function metricsText(mesh: Mesh, options?: { readonly all?: false }): string
+/**
+ * With `all`, it collects the metrics of other members too, and returns a promise. Use `'host'` if several workers
+ * share one port.
+ *
+ * @example
+ * import { metricsText } from 'cachemesh/prometheus'
+ *
+ * app.get('/metrics', async (request, response) => {
+ *   response.type('text/plain').send(await metricsText(mesh, { all: 'host' }))
+ * })
+ */
 export function metricsText(mesh: Mesh, options: MetricsOptions & { readonly all: true | 'host' }): Promise<string>
 export function metricsText(mesh: Mesh, options: MetricsOptions = {}): string | Promise<string> {
   checkMesh(mesh)

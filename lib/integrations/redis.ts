@@ -29,6 +29,15 @@ export interface RedisServerOptions extends ServerAddress, Pick<CacheOptions<unk
 
 const DATABASES = 16
 
+/**
+ * Starts a server that speaks the Redis protocol, so that existing Redis clients in any language can use the mesh.
+ *
+ * @throws `ERR_MESH_LISTEN` if the address cannot be listened on.
+ * @example
+ * import { serveRedis } from 'cachemesh/redis'
+ *
+ * const server = await serveRedis(mesh, { path: './redis.sock' })
+ */
 export async function serveRedis(mesh: Mesh, options: RedisServerOptions): Promise<ProtocolServer> {
   checkMesh(mesh)
   const { path, port, host, password, tls, insecure, name = 'redis', ...cacheOptions } = options ?? {}

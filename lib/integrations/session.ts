@@ -27,6 +27,7 @@ type Done = (error?: unknown) => void
 /** `never` accepts callbacks for the session type of any framework. */
 type Answer = (error: unknown, answer?: never) => void
 
+/** The methods that the session middleware calls. */
 export interface SessionStore {
   get(id: string, callback: Answer): void
   set(id: string, session: object, callback?: Done): void
@@ -54,8 +55,22 @@ type CreateSession = (request: object, stored: object) => StoredSession & { read
 const onceStored = new WeakMap<object, { readonly id: string; readonly maxAgeMs: number }>()
 
 /**
- * `Store` is the class that the store extends: `session.Store` for `express-session`, which needs its methods, and
- * `EventEmitter` for `@fastify/session`.
+ * Creates a session store. Each change of a session waits for a backup, so the crash of a process logs nobody out.
+ *
+ * @param Store The class that the store extends: `session.Store` for `express-session`, or `EventEmitter` for
+ *   `@fastify/session`.
+ * @example
+ * import { sessionStore } from 'cachemesh/session'
+ * import session from 'express-session'
+ *
+ * app.use(
+ *   session({
+ *     store: sessionStore(mesh, session.Store),
+ *     secret: await mesh.secretsFor('sessions'),
+ *     resave: false,
+ *     saveUninitialized: false
+ *   })
+ * )
  */
 export function sessionStore<Base extends EventEmitter>(
   mesh: Mesh,

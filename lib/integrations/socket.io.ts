@@ -30,7 +30,17 @@ interface Namespace {
   readonly sockets: ReadonlyMap<string, { readonly conn: { close(): void } }>
 }
 
-/** Returns the value for the option `adapter` of a Socket.IO server. Close the server before you leave the mesh. */
+/**
+ * Creates the value for the `adapter` option of a Socket.IO server, so that broadcasts reach the clients of all
+ * processes. Close the server before you leave the mesh. Connection state recovery is not supported.
+ *
+ * @example
+ * import { createAdapter } from 'cachemesh/socket.io'
+ * import { Server } from 'socket.io'
+ *
+ * const io = new Server(3000, { adapter: createAdapter(mesh) })
+ * io.to('lobby').emit('chat', 'Hello from any process')
+ */
 export function createAdapter(mesh: Mesh, { name = 'socket.io' }: AdapterOptions = {}): typeof Adapter {
   checkMesh(mesh)
   const routers = new WeakMap<Namespace['server'], Router>()

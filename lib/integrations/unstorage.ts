@@ -47,8 +47,19 @@ export interface MeshDriverOptions extends Omit<CacheOptions<unknown, string>, O
 
 type Change = readonly [event: WatchEvent, key: string]
 
-/** unstorage calls the methods without their object, so none of them uses `this`. */
+/**
+ * Creates a driver for unstorage. It is the default export, so Nitro and Nuxt can also load it by the name
+ * `'cachemesh/unstorage'`.
+ *
+ * @example
+ * import meshDriver from 'cachemesh/unstorage'
+ * import { createStorage } from 'unstorage'
+ *
+ * const storage = createStorage({ driver: meshDriver({ mesh, name: 'pages', ttl: 600 }) })
+ * await storage.setItem('home', await render('/'))
+ */
 export default function meshDriver(options: MeshDriverOptions): Driver {
+  // unstorage calls the methods without their object, so none of them uses `this`.
   checkOptions(options)
   let opening: ReturnType<typeof openedFrom> | undefined
   const open = () => {

@@ -85,9 +85,16 @@ interface ClusterNode {
   mesh: LocalMember
 }
 
+/**
+ * A simulated mesh. Its methods advance time and inject faults, and they identify members by their index. Virtual time
+ * passes only in `run` and `until`, so await each call of a mesh through `until`.
+ */
 export class Cluster {
+  /** The scheduler and virtual clock of the simulation. */
   readonly world: World
+  /** The simulated network. */
   readonly network: Network
+  /** The random number generator, which `seed` determines. */
   readonly random: Random
   /**
    * The partition tables that all members have asked for. They share them here, and real ones each compute their own.
@@ -122,29 +129,60 @@ export class Cluster {
     return this.world.nowMs
   }
 
-  /** Lets this time pass. Members sleep while nothing happens, so even an hour takes milliseconds (`sleep.ts`). */
+  /**
+   * Advances virtual time by this duration. Idle periods are skipped, so even an hour takes milliseconds.
+   *
+   * @example
+   * await t.run('1h') // values with a shorter TTL have now expired
+   */
   run(duration: Duration): Promise<void> {
     return passTime(this.world, durationMs(duration, 'duration', 'zero'), () => this.#undisturbed())
   }
 
-  /** Lets time pass until the promise settles. Fails after `limit` of virtual time. */
+  /**
+   * Advances virtual time until the promise settles, and returns its result.
+   *
+   * @param limit The virtual time after which the call fails. Default one minute.
+   * @example
+   * const lamp = await t.until(products.get('lamp'))
+   */
   until<T>(promise: Promise<T>, limit: Duration = SETTLE_MS_MAX): Promise<T> {
     if (typeof promise?.then !== 'function')
       refuse('the argument of until', 'a promise', promise, "Write t.until(cache.get('k')).")
     return this.world.until(promise, durationMs(limit, 'limit'))
   }
 
-  /** Waits in virtual time, for use in loaders. */
+  /**
+   * Waits in virtual time without advancing it. Use it to simulate a slow loader.
+   *
+   * @example
+   * const load = async (id: string) => {
+   *   await t.sleep('200ms')
+   *   return { id }
+   * }
+   */
   sleep(duration: Duration): Promise<void> {
     return new Promise(resolve => this.world.after(durationMs(duration, 'duration', 'zero'), undefined, resolve))
   }
 
-  /** Cuts the network between two groups in both directions. No member is told. */
+  /**
+   * Partitions the network between two groups of members, in both directions. No member is notified.
+   *
+   * @example
+   * t.cut([0], [1, 2])
+   * await t.run('10s')
+   */
   cut(a: readonly number[], b: readonly number[]): void {
     this.cutOneWay(a, b)
     this.cutOneWay(b, a)
   }
 
+  /**
+   * Blocks the traffic from one group of members to another. The opposite direction keeps working.
+   *
+   * @example
+   * t.cutOneWay([0], [1, 2])
+   */
   cutOneWay(from: readonly number[], to: readonly number[]): void {
     for (const side of [from, to])
       if (!Array.isArray(side)) refuse('each side of a cut', 'a list of members', side, 'Write t.cut([0], [1, 2]).')
@@ -152,18 +190,36 @@ export class Cluster {
     this.world.note(`cut ${from} > ${to}`)
   }
 
+  /**
+   * Removes all cuts from the network.
+   *
+   * @example
+   * t.heal()
+   * await t.run('10s') // the two sides merge
+   */
   heal(): void {
     this.world.note('heal')
     this.network.heal()
   }
 
-  /** Closes the link between two members, like a router that forgets its connections. They may dial again. */
+  /**
+   * Closes the link between two members, like a router that forgets its connections. They may dial again.
+   *
+   * @example
+   * t.disconnect(0, 1)
+   */
   disconnect(from: number, to: number): void {
     this.world.note(`disconnect ${from} > ${to}`)
     this.#node(from).transport.close(this.#node(to).mesh.id, 'disconnected')
   }
 
-  /** Kills the process of a member. All that it stored is lost. */
+  /**
+   * Kills the process of a member, like SIGKILL. Everything in its memory is lost.
+   *
+   * @example
+   * t.crash(0)
+   * await t.run('5s') // the backups take over
+   */
   crash(index: number): void {
     const node = this.#node(index)
     if (!node.process.alive) return
@@ -175,6 +231,9 @@ export class Cluster {
   /**
    * Switches off the machine of this member, with all members of the same `host`. Unlike after a crash, no socket
    * closes, and a dial gets no answer. The power is back when one of the members restarts.
+   *
+   * @example
+   * t.losePower(0)
    */
   losePower(index: number): void {
     for (const { process } of this.#atHostOf(index)) {
@@ -184,7 +243,14 @@ export class Cluster {
     this.#disks.get(this.#node(index).host)?.losePower()
   }
 
-  /** Copies the files from the host of a member to that of another one. No member may run on these hosts. */
+  /**
+   * Copies the `persist` files from the host of one member to that of another. No member may be running on these hosts.
+   *
+   * @example
+   * t.crash(0)
+   * t.crash(1)
+   * t.copyFiles(0, 1)
+   */
   copyFiles(from: number, to: number): void {
     this.world.note(`copy files ${from} > ${to}`)
     this.diskOf(to).copyFrom(this.diskOf(from))
@@ -199,8 +265,12 @@ export class Cluster {
   }
 
   /**
-   * Starts a new process with the same name and address. Kills the old one first if it still runs. Its wall clock is right
-   * within 5 s, unless `clockAheadMs` says how wrong it is.
+   * Starts a new process with the same name and address. Kills the old one first if it still runs. Its wall clock is
+   * right within 5 s, unless `clockAheadMs` says how wrong it is.
+   *
+   * @example
+   * t.restart(0)
+   * await t.run('5s')
    */
   restart(index: number, { clockAheadMs }: { clockAheadMs?: number } = {}): void {
     this.crash(index)
@@ -211,15 +281,25 @@ export class Cluster {
   }
 
   /**
-   * Stops the process like SIGSTOP: it neither runs nor answers, and its sockets stay open. With `withClocks`, its virtual
-   * machine is paused: both of its clocks go on where they stopped. `jumpClock` then sets the wall clock, as a time service
-   * does.
+   * Stops the process like SIGSTOP: it neither runs nor answers, and its sockets stay open. With `withClocks`, its
+   * virtual machine is paused: both of its clocks go on where they stopped. `jumpClock` then sets the wall clock, as a
+   * time service does.
+   *
+   * @example
+   * t.pause(0)
+   * await t.run('10s') // the others declare it dead
    */
   pause(index: number, { withClocks = false } = {}): void {
     this.world.note(`pause ${index}${withClocks ? ' with its clocks' : ''}`)
     this.world.pause(this.#node(index).process, withClocks)
   }
 
+  /**
+   * Lets a paused process continue, like SIGCONT.
+   *
+   * @example
+   * t.resume(0)
+   */
   resume(index: number): void {
     this.world.note(`resume ${index}`)
     this.world.resume(this.#node(index).process)
@@ -229,6 +309,9 @@ export class Cluster {
    * Makes each turn of the member's event loop take this long. Events that arrive meanwhile wait for the next turn, and
    * timers run first in it. Zero makes the member fast again, and so does a restart. The process computes all the time,
    * unless it is starved: then other programs of its machine have the CPU.
+   *
+   * @example
+   * t.slow(0, '200ms')
    */
   slow(index: number, turn: Duration, { isStarved = false } = {}): void {
     const msPerTurn = durationMs(turn, 'the turn of a slow member', 'zero')
@@ -239,6 +322,9 @@ export class Cluster {
   /**
    * Moves the member's wall clock, as an operator or a time service does. A negative number moves it back. The
    * monotonic clock does not change, so the mesh clock does not jump.
+   *
+   * @example
+   * t.jumpClock(0, -60_000)
    */
   jumpClock(index: number, ms: number): void {
     this.world.note(`jump clock ${index} by ${ms}`)
@@ -254,11 +340,23 @@ export class Cluster {
     return this.#node(index).mesh.modules
   }
 
+  /**
+   * Returns false if the member has crashed or lost power, and has not been restarted.
+   *
+   * @example
+   * const survivors = t.meshes.filter((_, index) => t.isAlive(index))
+   */
   isAlive(index: number): boolean {
     return this.#node(index).process.alive
   }
 
-  /** True if both members run and can send to each other. */
+  /**
+   * Returns true if both members are running and can send to each other.
+   *
+   * @example
+   * t.cut([0], [1])
+   * console.log(t.canReach(0, 1)) // false
+   */
   canReach(one: number, other: number): boolean {
     const [a, b] = [this.#node(one), this.#node(other)]
     const isCut = this.network.isCut(a.mesh.id, b.mesh.id) || this.network.isCut(b.mesh.id, a.mesh.id)

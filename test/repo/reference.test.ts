@@ -8,7 +8,7 @@ import { withTables } from './tables.ts'
 
 const ROOT = resolve(import.meta.dirname, '../..')
 
-it.each(pagesOf(ROOT).filter(page => page.includes('/reference/')))('%s has the tables of the code', async page => {
+it.each(pagesOf(ROOT).filter(page => /\/reference\/[^/]+$/.test(page)))('%s has the tables of the code', async page => {
   const path = join(ROOT, page)
   await expect(withTables(readFileSync(path, 'utf8'))).toMatchFileSnapshot(path)
 })

@@ -1,6 +1,6 @@
 /**
  * The tables of the reference pages, made from the doc comments of the code. So an editor and the reference say the
- * same, and no option, operation, error or metric can be missing.
+ * same, and no option, error or metric can be missing. `api/` makes the pages of the API reference.
  */
 import { readFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
@@ -18,15 +18,7 @@ const TABLES: Readonly<Record<string, () => string[]>> = {
   'options of breaker': () => optionRows('api/cache-options.ts', 'BREAKER_OPTIONS'),
   'options of keyFilter': () => optionRows('api/cache-options.ts', 'KEY_FILTER_OPTIONS'),
   'options of writeBehind': () => optionRows('api/cache-options.ts', 'WRITE_BEHIND_OPTIONS'),
-  'operations of a mesh': () => operationRows('api/mesh.ts', 'Mesh'),
-  'operations of a cache': () => operationRows('api/cache.ts', 'Cache'),
   'commands of apply': () => memberRows('api/commands.ts', 'interface CommandReplies', 'Command'),
-  'operations of a cache with a loader': () => operationRows('api/cache.ts', 'LoadingCache'),
-  'operations of a counter': () => operationRows('api/counter.ts', 'Counter'),
-  'operations of a topic': () => operationRows('api/topic.ts', 'Topic'),
-  'operations of keyFilter': () => operationRows('api/key-filter.ts', 'KeyFilter'),
-  'events of a cache': () => memberRows('api/cache.ts', 'interface CacheEvents', 'Event'),
-  'events of a mesh': () => memberRows('api/mesh.ts', 'interface MeshEvents', 'Event'),
   errors: errorRows,
   'commands of the Redis server': commandRows,
   'metrics that matter': firstMetricRows,
@@ -52,18 +44,6 @@ function optionRows(file: string, table: string): string[] {
     return `| \`${name}\` | ${fallback.replace(/('[^']*'|^[\d.]+$|^true$|^false$)/g, '`$1`')} | ${text} |`
   })
   return ['| Option | Default | Meaning |', '|---|---|---|', ...rows]
-}
-
-/** One line of code for each operation, with its effect in short. What else is to know stands below the table. */
-function operationRows(file: string, type: string): string[] {
-  const operations = documented(bodyOf(file, `interface ${type}`)).filter(({ rest }) => /^(<|\()/.test(rest))
-  const examples = operations.filter(({ example }) => example !== undefined)
-  const named = new Set(examples.map(({ name }) => name))
-  const missing = operations.find(({ name }) => !named.has(name))
-  if (missing !== undefined) throw new Error(`${type}.${missing.name} in ${file} needs an @example.`)
-  const rows = examples.map(({ example, summary }) => `| \`${example}\` | ${summary} |`)
-  const details = examples.filter(({ more }) => more !== '').map(({ name, more }) => `- \`${name}\`: ${more}`)
-  return ['| Write | Effect |', '|---|---|', ...rows, ...(details.length > 0 ? ['', ...details] : [])]
 }
 
 function memberRows(file: string, opening: string, title: string): string[] {
@@ -106,29 +86,10 @@ function bodyOf(file: string, opening: string): string {
   return found
 }
 
-interface Documented {
-  readonly name: string
-  /** The source behind the name. */
-  readonly rest: string
-  /** The whole text, without the example. */
-  readonly doc: string
-  /** Its first paragraph. */
-  readonly summary: string
-  /** The other paragraphs. */
-  readonly more: string
-  readonly example: string | undefined
-}
-
 /** Members with a doc comment. The comment becomes one line of Markdown. */
-function documented(body: string): Documented[] {
-  const members = body.matchAll(
-    /^ {2}\/\*\*((?:(?!\*\/)[\s\S])*)\*\/\n {2}(?:readonly )?(\w+)\??([\s\S]*?)(?=\n {2}(?:\/\*\*|\w)|$(?![\s\S]))/gm
-  )
-  return [...members].map(([, comment = '', name = '', rest = '']) => {
-    const [text = '', example] = comment.split(/[\s*]*@example/)
-    const [summary = '', ...more] = text.split(/\n\s*\*[ \t]*(?=\n)/).map(lineOf)
-    return { name, rest, doc: lineOf(text), summary, more: more.join(' ').trim(), example: example && lineOf(example) }
-  })
+function documented(body: string): { readonly name: string; readonly doc: string }[] {
+  const members = body.matchAll(/^ {2}\/\*\*((?:(?!\*\/)[\s\S])*)\*\/\n {2}(?:readonly )?(\w+)/gm)
+  return [...members].map(([, comment = '', name = '']) => ({ name, doc: lineOf(comment) }))
 }
 
 function lineOf(comment: string): string {

@@ -57,9 +57,21 @@ export interface NameServers {
 }
 
 /**
- * Finds members through DNS. A name that begins with `_` has SRV records with their own ports. Other names have A and
- * AAAA records, and all members listen on `port`. The search list applies as everywhere on the machine, unless the name
- * ends with a dot.
+ * Discovers members through DNS, for example from a headless service in Kubernetes. The search list of the machine
+ * applies, unless the name ends with a dot.
+ *
+ * @param name A name that begins with `_` is resolved to SRV records, which have their own ports. Any other name is
+ *   resolved to A and AAAA records.
+ * @param o `port` is the port on which all members listen.
+ * @example
+ * import { createMesh, dns } from 'cachemesh'
+ *
+ * const mesh = await createMesh({
+ *   name: 'shop',
+ *   listen: '0.0.0.0:7700',
+ *   secret: process.env.MESH_SECRET,
+ *   discovery: [dns('shop-mesh.default.svc.cluster.local', { port: 7700 })]
+ * })
  */
 export function dns(name: string, o: { port: number }): DiscoverySource {
   return remakeable(dnsSource(name, o, machine), 'dns', name, o)

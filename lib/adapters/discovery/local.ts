@@ -78,7 +78,17 @@ export interface LocalOptions {
   readonly project?: string | undefined
 }
 
-/** Finds members on this host. */
+/**
+ * Discovers the members on this host through a shared directory. This is the default, so you need it only to change the
+ * directory, to combine it with other sources, or under a test runner.
+ *
+ * @param o `dir` is the directory that the members share. By default it is in the temporary directory, and common to
+ *   all processes of this user.
+ * @example
+ * import { createMesh, local } from 'cachemesh'
+ *
+ * const mesh = await createMesh({ name: 'shop', discovery: [local({ dir: '/run/shop' })] })
+ */
 export function local(o: LocalOptions = {}): DiscoverySource {
   checkOptionNames(o, ['dir', 'project'], 'local()', "local({ dir: '/run/shop' })")
   return remakeable(localSource(o, REFRESH_MS), 'local', o)

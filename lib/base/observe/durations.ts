@@ -39,8 +39,17 @@ function durationsOf(buckets: readonly number[], sumMs: number): Durations {
 }
 
 /**
- * The time within which this share of the calls was done, for the `buckets` of `Durations` or a sum of them. Undefined if
- * there were none. It takes the durations of a bucket as spread evenly.
+ * Estimates a latency quantile from a histogram. It assumes that the durations within a bucket are evenly distributed.
+ *
+ * @param buckets The `buckets` of a `Durations` object, or the sums of several.
+ * @param share The quantile, from 0 to 1.
+ * @returns The duration in milliseconds, or undefined if the histogram is empty.
+ * @example
+ * import { quantileMs } from 'cachemesh'
+ *
+ * for (const [request, { buckets }] of Object.entries(mesh.memberStats().calls)) {
+ *   console.log(request, quantileMs(buckets, 0.95))
+ * }
  */
 export function quantileMs(buckets: readonly number[], share: number): number | undefined {
   let left = share * buckets.reduce((sum, count) => sum + count, 0)

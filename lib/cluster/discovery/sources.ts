@@ -16,8 +16,18 @@ export const FIND_MS_MAX = 2_000
 const TOO_SLOW = `it gave no answer within ${FIND_MS_MAX / 1_000} s`
 
 /**
- * Fixed addresses, `host:port` or `host:from-to`, as a list or as a comma-separated string. One member that answers is
- * enough, because it knows the others.
+ * Discovers members from a fixed list of addresses. One member that answers is enough, because it knows the others.
+ *
+ * @param addresses Entries of the form `host:port` or `host:from-to`, as an array or a comma-separated string.
+ * @example
+ * import { createMesh, seeds } from 'cachemesh'
+ *
+ * const mesh = await createMesh({
+ *   name: 'shop',
+ *   listen: '0.0.0.0:7700',
+ *   secret: process.env.MESH_SECRET,
+ *   discovery: [seeds(['10.0.0.1:7700', '10.0.0.2:7700'])]
+ * })
  */
 export function seeds(addresses: readonly string[] | string | undefined): DiscoverySource {
   const given = listOf(addresses)

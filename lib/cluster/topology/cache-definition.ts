@@ -52,10 +52,7 @@ export interface Entry<V> {
 /** A loader chooses the TTL and the tags of its result. With `false` the callers get it, and it is not stored. */
 export type StoreChoice = { ttl?: Duration | 'forever' | undefined; tags?: readonly string[] | undefined } | false
 
-/**
- * The second argument of a loader. A registered loader must not name V. Otherwise TypeScript would choose V before it
- * has looked at the result of the loader.
- */
+/** The context that a loader receives with each call. */
 export interface LoadContext<V = unknown> {
   /** Aborts at `loadTimeout`. It may abort earlier, when no caller in the mesh waits for the result any more. */
   readonly signal: AbortSignal
@@ -68,6 +65,19 @@ export interface LoadContext<V = unknown> {
   readonly reason: LoadReason
   /** The stored value, for example for an `If-None-Match` request. Return its value to keep it. */
   readonly previous: Entry<V> | undefined
+  /**
+   * Chooses how the result of this load is stored, for example with a TTL that depends on the value.
+   *
+   * @example
+   * mesh.cache('products', {
+   *   ttl: '1h',
+   *   load: async (id: string, context) => {
+   *     const product = await db.product(id)
+   *     if (product?.price === 0) context.store({ ttl: '1m' })
+   *     return product
+   *   }
+   * })
+   */
   store(choice: StoreChoice): void
 }
 
@@ -75,8 +85,35 @@ export interface LoadContext<V = unknown> {
 export interface LoadManyContext<K = Key, V = unknown> {
   /** Aborts at `loadTimeout`. It may abort earlier, when no caller waits for any of the results any more. */
   readonly signal: AbortSignal
+  /**
+   * Returns why this key is being loaded, as `reason` of `LoadContext` does.
+   *
+   * @example
+   * await products.getOrSetMany(['lamp', 'desk'], (ids, context) => {
+   *   for (const id of ids) console.log(id, context.reason(id))
+   *   return db.products(ids)
+   * })
+   */
   reason(key: K): LoadReason
+  /**
+   * Returns the entry that is currently stored for this key, if there is one. Return its value to keep it.
+   *
+   * @example
+   * await products.getOrSetMany(['lamp', 'desk'], async (ids, context) => {
+   *   const rows = await db.products(ids)
+   *   return ids.map((id, i) => rows[i] ?? context.previous(id)?.value)
+   * })
+   */
   previous(key: K): Entry<V> | undefined
+  /**
+   * Chooses how the result for this key is stored.
+   *
+   * @example
+   * await products.getOrSetMany(['lamp', 'desk'], (ids, context) => {
+   *   for (const id of ids) context.store(id, { tags: [`product:${id}`] })
+   *   return db.products(ids)
+   * })
+   */
   store(key: K, choice: StoreChoice): void
 }
 

@@ -45,25 +45,52 @@ export interface DashboardOptions {
   readonly actions?: Readonly<Record<string, Action>> | undefined
 }
 
+/** A request handler that serves the dashboard. */
 export interface Dashboard {
-  /** For Express and its kin. Requests for other paths go to `next`. */
+  /** As middleware for Express and similar frameworks, it passes requests for other paths to `next`. */
   (request: IncomingMessage, response: ServerResponse, next: (error?: unknown) => void): void
   /**
    * For `server.on('request')`, `createServer`, and inside of another handler. Returns true if the request was for the
    * dashboard, and false if it is left to the application.
    */
   (request: IncomingMessage, response: ServerResponse): boolean
-  /** For Hono and other web-standard routers. With the socket as `connection`, an open page lets the server close. */
+  /**
+   * Serves the dashboard in Hono and other routers that use web-standard requests.
+   *
+   * @param connection The socket of the request. With it, an open dashboard does not keep the server from closing.
+   * @example
+   * import { dashboard } from 'cachemesh/dashboard'
+   *
+   * const page = dashboard(mesh)
+   * export const GET = (request: Request) => page.fetch(request)
+   */
   fetch(request: Request, connection?: Connection): Promise<Response>
   /**
-   * Returns the address of the dashboard on a server that listens on a port. It contains the access token, so keep it
+   * Returns the URL of the dashboard on a server that listens on a port. The URL contains the access token, so keep it
    * out of logs.
+   *
+   * @example
+   * import { createServer } from 'node:http'
+   * import { dashboard } from 'cachemesh/dashboard'
+   *
+   * const page = dashboard(mesh)
+   * const server = createServer(page).listen(9090, '127.0.0.1', async () => {
+   *   const url = await page.addressOn(server)
+   * })
    */
   addressOn(server: Listener): Promise<string>
 }
 
 const OPTIONS = ['path', 'authorize', 'actions']
 
+/**
+ * Creates a request handler that serves a live dashboard of the whole mesh, by default at `/cachemesh`.
+ *
+ * @example
+ * import { dashboard } from 'cachemesh/dashboard'
+ *
+ * app.use(dashboard(mesh))
+ */
 export function dashboard(mesh: Mesh, options: DashboardOptions = {}): Dashboard {
   checkMesh(mesh)
   const path = checkedPath(options)
@@ -217,7 +244,11 @@ async function exampleOf(mesh: Mesh, cache: string): Promise<{ example?: Key | n
   }
 }
 
-/** People type a list as JSON, like `["acme", 42]`. Anything else is a string. */
+/**
+ * People type a list as JSON, like `["acme", 42]`. Anything else is a string.
+ *
+ * @hidden
+ */
 export function keyOf(typed: string): Key {
   if (!typed.startsWith('[')) return typed
   try {

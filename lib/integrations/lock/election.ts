@@ -13,9 +13,16 @@ const AFTER_TERM_MS = 1_000
 export interface Leadership extends AsyncDisposable {
   readonly isLeader: boolean
   /**
-   * Withdraws this process. If it is the leader, this aborts the signal of the work, waits until the work has settled, and
-   * releases the lock. `mesh.leave()` does the same, but does not wait for the work. So call this first, and another
-   * process takes over at once. The work itself must not await it.
+   * Withdraws this process. If it is the leader, this aborts the signal of the work, waits until the work has settled,
+   * and releases the lock. `mesh.leave()` does the same, but does not wait for the work. So call this first, and
+   * another process takes over at once. The work itself must not await it.
+   *
+   * @example
+   * const leadership = locks.lead('outbox', ({ signal }) => relayOutbox(signal))
+   * process.once('SIGTERM', async () => {
+   *   await leadership.stop()
+   *   await mesh.leave()
+   * })
    */
   stop(): Promise<void>
 }

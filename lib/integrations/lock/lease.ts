@@ -17,6 +17,7 @@ const RETRY_MS = 100
 
 /** What the work under a lock gets. */
 export interface Lease {
+  /** The name of the lock. */
   readonly name: string
   /**
    * The fencing token: a safe integer that is higher for each later holder of this lock. Store it with what you write, and
@@ -29,8 +30,19 @@ export interface Lease {
   readonly isHeld: boolean
 }
 
+/** A lock that this process holds. With `await using`, it is released at the end of the scope. */
 export interface Lock extends Lease, AsyncDisposable {
-  /** Frees the lock for others. It never fails: if the mesh cannot be reached, the lock expires after its `ttl`. */
+  /**
+   * Frees the lock for others. It never fails: if the mesh cannot be reached, the lock expires after its `ttl`.
+   *
+   * @example
+   * const lock = await locks.tryAcquire('import')
+   * try {
+   *   if (lock !== undefined) await importProducts(lock.signal)
+   * } finally {
+   *   await lock?.release()
+   * }
+   */
   release(): Promise<void>
 }
 

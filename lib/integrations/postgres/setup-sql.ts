@@ -160,7 +160,14 @@ export interface SetupOptions {
   readonly rows?: boolean | undefined
 }
 
-/** The SQL that follows these tables. Run it in a migration, as the owner of the tables. */
+/**
+ * Returns the SQL that installs the triggers for these tables. Run it in a migration, as the owner of the tables.
+ *
+ * @example
+ * import { setupSql } from 'cachemesh/postgres'
+ *
+ * await db.query(setupSql(['products', 'prices']))
+ */
 export function setupSql(tables: readonly string[], { rows = false }: SetupOptions = {}): string {
   const calls = tables.map(table => `SELECT cachemesh.follow(${literal(table)}${rows ? ", 'rows'" : ''});\n`)
   return `${SETUP}\n${calls.join('')}`

@@ -11,7 +11,16 @@ import { Hits, type RateLimitOptions } from './hits.ts'
 /** The default of both limiters. */
 const WINDOW_MS = 60_000
 
-/** Returns a store for one limiter. Limiters with the same `name` share their counts, in all processes of the mesh. */
+/**
+ * Creates a store for one limiter of `express-rate-limit` or `hono-rate-limiter`.
+ *
+ * @param name Limiters with the same name share their counts across all processes.
+ * @example
+ * import { expressStore } from 'cachemesh/rate-limit'
+ * import { rateLimit } from 'express-rate-limit'
+ *
+ * app.use(rateLimit({ limit: 100, windowMs: 60_000, store: expressStore(mesh, 'api') }))
+ */
 export function expressStore(mesh: Mesh, name: string, options?: RateLimitOptions) {
   const hits = new Hits(mesh, name, options)
   let windowMs = WINDOW_MS

@@ -29,7 +29,17 @@ interface LimitOptions {
   readonly routeInfo?: { readonly method?: string | readonly string[]; readonly url?: string }
 }
 
-/** Returns the class that the plugin wants. Limits with the same `name` share their counts, in all processes. */
+/**
+ * Creates the store class for `@fastify/rate-limit`. A route that has its own limit gets its own counts.
+ *
+ * @param name Limits with the same name share their counts across all processes.
+ * @example
+ * import rateLimit from '@fastify/rate-limit'
+ * import { fastifyStore } from 'cachemesh/rate-limit'
+ * import Fastify from 'fastify'
+ *
+ * await Fastify().register(rateLimit, { max: 100, timeWindow: '1 minute', store: fastifyStore(mesh, 'api') })
+ */
 export function fastifyStore(mesh: Mesh, name: string, storeOptions?: RateLimitOptions): FastifyStoreClass {
   const hits = new Hits(mesh, name, storeOptions)
   return class MeshStore implements FastifyStore {

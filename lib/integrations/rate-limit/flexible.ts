@@ -21,7 +21,18 @@ interface Flexible<Options, Limiter> {
 
 type Base = new (options: object) => { readonly points: number }
 
-/** Returns a limiter. Limiters with the same `keyPrefix` share their counts, in all processes of the mesh. */
+/**
+ * Creates a limiter of `rate-limiter-flexible`, and accepts the options of that package too. Limiters with the same
+ * `keyPrefix` share their counts across all processes.
+ *
+ * @param flexible The module `rate-limiter-flexible`.
+ * @example
+ * import { flexibleLimiter } from 'cachemesh/rate-limit'
+ * import * as flexible from 'rate-limiter-flexible'
+ *
+ * const logins = flexibleLimiter(flexible, mesh, { keyPrefix: 'login', points: 5, duration: 60 })
+ * await logins.consume('ada')
+ */
 export function flexibleLimiter<Options extends object, Limiter>(
   flexible: Flexible<Options, Limiter>,
   mesh: Mesh,

@@ -20,7 +20,16 @@ interface ThrottlerRecord {
 /** The count of a blocked client. No window reaches it, and it leaves room for the hits during the block. */
 const BLOCKED = 2 ** 52
 
-/** Returns the storage of an application. Applications with the same `name` share their counts. */
+/**
+ * Creates a storage for `@nestjs/throttler`.
+ *
+ * @param name Applications with the same name share their counts across all processes.
+ * @example
+ * import { ThrottlerModule } from '@nestjs/throttler'
+ * import { nestStorage } from 'cachemesh/rate-limit'
+ *
+ * ThrottlerModule.forRoot({ throttlers: [{ limit: 100, ttl: 60_000 }], storage: nestStorage(mesh, 'api') })
+ */
 export function nestStorage(mesh: Mesh, name: string, options?: RateLimitOptions) {
   const hits = new Hits(mesh, name, options)
 

@@ -69,12 +69,22 @@ function refusal(expected: string): MeshError {
   return new MeshError('ERR_MESH_OPTION', `Expected the Redis server to have ${expected}.`)
 }
 
+/** A running Redis or Memcached server. */
 export interface ProtocolServer extends AsyncDisposable {
   /** The path of the socket file, or host and port. */
   readonly address: string
   /**
    * Answers the commands under way, reads no others, and closes all connections within 2 s. Call it before
    * `mesh.leave()`, so that clients look for another server.
+   *
+   * @example
+   * import { serveRedis } from 'cachemesh/redis'
+   *
+   * const server = await serveRedis(mesh, { path: './redis.sock' })
+   * process.once('SIGTERM', async () => {
+   *   await server.close()
+   *   await mesh.leave()
+   * })
    */
   close(): Promise<void>
 }
