@@ -3,9 +3,11 @@ import type { Gauges } from '../base/observe/stats.ts'
 
 const DISK_LAG_MS_MAX = 5_000
 
+/** The result of one check of `mesh.health()`. */
 export interface HealthCheck {
+  /** True if the check has passed. */
   readonly ok: boolean
-  /** Why not. Empty if `ok`. */
+  /** Why it has failed. Empty if `ok`. */
   readonly reasons: readonly string[]
 }
 

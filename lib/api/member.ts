@@ -2,15 +2,20 @@
 import type { MemberRecord } from '../cluster/membership/view.ts'
 import type { Topology } from '../cluster/topology/topology.ts'
 
+/** One process of the mesh, as this member sees it. */
 export interface Member {
+  /** Its unique id in the mesh. */
   readonly id: string
   /**
    * The name of the member in errors, the log, the command line, the dashboard and the metrics: `'web-1[4711]'`. It has the host
    * name of the machine or pod, and the process id. No two members of `mesh.members` have the same.
    */
   readonly name: string
+  /** The addresses at which it can be reached. */
   readonly addresses: readonly string[]
+  /** Its `zone` option. */
   readonly zone: string | undefined
+  /** The machine on which it runs. */
   readonly host: string
   /** The process id on that host. */
   readonly pid: number

@@ -4,9 +4,9 @@
  */
 import { refuse } from './errors.ts'
 
-/** A number is milliseconds. */
+/** A number of milliseconds, or a string with a unit, such as `'30s'`. */
 export type Duration = number | `${number}${'ms' | 's' | 'm' | 'h' | 'd'}`
-/** A number is bytes. The units are powers of 1024. */
+/** A number of bytes, or a string with a unit, such as `'64mb'`. The units are powers of 1024. */
 export type Bytes = number | `${number}${'b' | 'kb' | 'mb' | 'gb'}`
 
 const MS_PER = { ms: 1, s: 1_000, m: 60_000, h: 3_600_000, d: 86_400_000 } as const

@@ -47,7 +47,9 @@ export interface MeshModuleOptions extends MeshOptions {
 }
 
 export interface MeshModuleAsyncOptions extends Pick<ModuleMetadata, 'imports'> {
+  /** Returns the options of the module, or a promise of them. */
   readonly useFactory: FactoryProvider<MeshModuleOptions>['useFactory']
+  /** The providers that are passed to `useFactory`. */
   readonly inject?: FactoryProvider['inject']
   /** True provides the cache and the mesh to all modules. Default false. */
   readonly isGlobal?: boolean

@@ -19,7 +19,7 @@ import { type UseCacheHandler, useCacheHandler } from './next/use-cache.ts'
 
 /**
  * Creates the cache handler of Next.js with your own mesh options. Export it as the default of a file, and name that
- * file in `cacheHandler` and `cacheHandlers`. The process joins the mesh at the first request.
+ * file as the cache handler in your Next.js configuration. The process joins the mesh at the first request.
  *
  * @example
  * import { dns } from 'cachemesh'

@@ -47,12 +47,17 @@ const WINDOW_BYTES = 512 * 1024
 /** The bytes of a slow frame arrive in pieces, one in this time. */
 const PIECE_MS = 100
 
+/** The latency, losses and bandwidth of the simulated network. */
 export interface NetworkFaults {
+  /** The shortest delay of a message. */
   delayMsMin: number
+  /** The longest delay of a message. */
   delayMsMax: number
   /** The share of lost segments. On a link, a loss is a delay. */
   loss: number
+  /** The share of gossip messages that are lost. */
   gossipLoss: number
+  /** The share of gossip messages that are sent twice. */
   gossipDuplication: number
   /** One way between two regions takes this much longer. */
   betweenRegionsMs: number

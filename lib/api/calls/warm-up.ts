@@ -22,11 +22,13 @@ const DEFAULT_RATE = 1_000
  */
 const CATCH_UP_MS_MAX = 100
 
+/** How many keys `warm` has processed, by outcome. */
 export interface WarmResult {
   /** Keys that were loaded. The cache may not have kept each result, for example one that is too large. */
   readonly loaded: number
   /** Keys that needed no load, because they have a fresh value or the key filter denies them. */
   readonly present: number
+  /** Keys whose load has failed. */
   readonly failed: number
 }
 

@@ -13,9 +13,10 @@
  */
 import { got, MeshError } from '../errors.ts'
 
+/** One element of an array key. */
 export type KeyPart = string | number | boolean
 
-/** `[1]` and `['1']` are two keys. A bare number is refused. */
+/** A key is a string or an array of parts. `[1]` and `['1']` are different keys. A bare number is refused. */
 export type Key = string | readonly KeyPart[]
 
 /**

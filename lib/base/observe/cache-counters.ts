@@ -18,6 +18,7 @@ export type LoadResultName = (typeof LOAD_RESULTS)[number]
 /** The weight of the latest load in the moving average of the load time. */
 const LATEST_LOAD_WEIGHT = 1 / 16
 
+/** The metrics of one cache in one process. */
 export interface CacheStats {
   /**
    * Reads of this process, by the source of the answer.
@@ -61,6 +62,7 @@ export interface CacheStats {
   readonly reloadTimeMs: number
   /** Records of this cache in this member, backups and tombstones included. */
   readonly records: number
+  /** The size of these records. */
   readonly bytes: number
 }
 

@@ -5,11 +5,15 @@
 /** The upper limits of the buckets in milliseconds. One more bucket has no limit. */
 export const BUCKETS_MS = [0.1, 0.25, 0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000] as const
 
+/** A latency histogram. */
 export interface Durations {
+  /** The number of measured calls. */
   readonly count: number
+  /** Their total duration. */
   readonly sumMs: number
-  /** Half of them were faster than this, as far as the buckets tell. 0 if there are none. */
+  /** The median, estimated from the buckets. 0 if there were no calls. */
   readonly p50Ms: number
+  /** The 99th percentile, estimated in the same way. */
   readonly p99Ms: number
   /** The number in each bucket, the fastest first. The limits are 0.1, 0.25, 0.5, 1 … 10,000 ms, and none. */
   readonly buckets: readonly number[]

@@ -191,12 +191,16 @@ export interface Gauges {
 
 /** Partitions that have moved to this member. */
 export interface Rebalanced {
+  /** The number of partitions that have moved. */
   readonly partitions: number
+  /** The number of records that were transferred. */
   readonly records: number
+  /** The size of these records. */
   readonly bytes: number
 }
 
 /** Partitions that a leaving member has handed over. `remaining` counts those that no member took in time. */
 export interface LeaveResult extends Rebalanced {
+  /** What no other member took over before the deadline. */
   readonly remaining: { readonly partitions: number; readonly records: number }
 }

@@ -8,6 +8,7 @@
 export interface TraceContext {
   /** The name of the cache. Missing if the work is for all caches. */
   readonly cache?: string | undefined
+  /** The key, if the work concerns a single one. */
   readonly key?: string | undefined
   /** The number of keys, if there are many. */
   readonly keys?: number | undefined
@@ -21,6 +22,7 @@ export interface TraceContext {
   source?: string | undefined
   /** True if a stored value was the answer. */
   hit?: boolean | undefined
+  /** The error, if the work has failed. */
   error?: unknown
   /** A listener to `call` sets it, and the asked member gets it with its `serve`. It has at most 128 characters. */
   traceparent?: string | undefined

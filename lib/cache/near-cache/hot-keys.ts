@@ -174,11 +174,15 @@ function decayed(before: number, now: number, decay: number): number {
   return before === 0 ? now : before * decay + now * (1 - decay)
 }
 
-/** A key that other members read often, as the application sees it. */
+/** A key that other members read often. */
 export interface HotKey {
+  /** The name of its cache. */
   readonly cache: string
+  /** The key, as the application wrote it. */
   readonly key: Key
+  /** How often other members read it per second. */
   readonly perSecond: number
+  /** The same rate in bytes. */
   readonly bytesPerSecond: number
 }
 

@@ -27,8 +27,11 @@ export type Awaitable<T> = T | PromiseLike<T>
 /** The version of a value: a safe integer in base 36, as a string. Later versions are greater. It can serve as an ETag. */
 export type Version = string & { readonly __version: unique symbol }
 
+/** A cached value with its metadata, as `getEntry` returns it. */
 export interface Entry<V> {
+  /** The cached value. */
   readonly value: V
+  /** Its version, which you can pass to `compareAndSet`. */
   readonly version: Version
   /**
    * The end of its freshness, comparable with `Date.now()` on this machine. `Infinity` means never. A value that is not
@@ -37,6 +40,7 @@ export interface Entry<V> {
   readonly expiresAt: number
   /** True if the value is past its TTL, and a stale window still allows it. */
   readonly stale: boolean
+  /** The tags by which `invalidateTag` finds it. */
   readonly tags: readonly string[]
   /**
    * Where the value came from.

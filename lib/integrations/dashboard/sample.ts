@@ -18,6 +18,7 @@ import {
 type Reads = CacheStats['reads']
 type Source = keyof Reads
 
+/** One member in a `Sample`. */
 export interface MemberSample {
   readonly id: string
   readonly name: string
@@ -57,6 +58,7 @@ interface Lag {
   readonly lagMs: number
 }
 
+/** A snapshot of the whole mesh, as the dashboard shows it. */
 export interface Sample {
   /** Comparable with `Date.now()`. */
   readonly at: number

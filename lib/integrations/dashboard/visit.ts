@@ -3,10 +3,13 @@ import type { Server } from 'node:http'
 
 /** A request, as `authorize` sees it. */
 export interface Visitor {
+  /** The HTTP method. */
   readonly method: string
+  /** The URL of the request. */
   readonly url: string
   /** The names are in lower case. */
   readonly headers: Readonly<Record<string, string | readonly string[] | undefined>>
+  /** The IP address of the client, if it is known. */
   readonly remoteAddress: string | undefined
 }
 
@@ -20,6 +23,7 @@ export interface Visit extends Visitor {
 
 /** The socket of a request, as far as the dashboard needs it. */
 export interface Connection {
+  /** The IP address of the client. */
   readonly remoteAddress?: string | undefined
   /** Node sets it on each socket that a server has accepted. */
   readonly server?: Pick<Server, 'listening' | 'address'> | undefined

@@ -11,6 +11,7 @@ const AFTER_TERM_MS = 1_000
 
 /** This process as a candidate for leader. */
 export interface Leadership extends AsyncDisposable {
+  /** True while this process is the leader. */
   readonly isLeader: boolean
   /**
    * Withdraws this process. If it is the leader, this aborts the signal of the work, waits until the work has settled,

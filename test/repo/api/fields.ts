@@ -4,7 +4,7 @@ import { callableOf, type Declaration, type Module } from './declarations.ts'
 
 /** These types are documented once, and linked from everywhere else. */
 export const SHARED_TYPES: Readonly<Record<string, string>> = {
-  CallOptions: '[`signal` and `timeout`](types.md#interface-calloptions)',
+  CallOptions: 'the [call options](types.md#interface-calloptions) (`signal`, `timeout`)',
   MeshOptions: 'the [options of a mesh](../options.md#options-of-a-mesh)',
   CacheOptions: 'the [options of a cache](../options.md#options-of-a-cache)',
   CounterOptions: 'the [options of a counter](../options.md#options-of-a-counter)',

@@ -30,14 +30,18 @@ function rankOf(declaration: Declaration, { title }: Page): number {
   return methodsOf(declaration).length > 0 ? 2 : 3
 }
 
+/** The compiler needs special overloads first, and a reader the usual one, which is the one that explains its parameters. */
 function functionSection(heading: string, overloads: readonly Declaration[], pages: readonly Page[]): Blocks {
-  return [heading, ...overloads.flatMap(overload => signatureBlocks(overload, pages))]
+  const sorted = overloads.toSorted((a, b) => b.doc.params.length - a.doc.params.length)
+  return [
+    heading,
+    ...sorted.flatMap((overload, i) => [i > 0 ? '**Overload**' : '', ...signatureBlocks(overload, pages)])
+  ]
 }
 
 function signatureBlocks(declaration: Declaration, pages: readonly Page[]): Blocks {
   const { description, params, returns, throws, examples } = declaration.doc
   const signature = signatureOf(declaration)
-  const options = parametersOf(declaration).find(({ name }) => /options$/i.test(name))?.type
   const types = typeLinks(signature, declaration, pages)
   // An overload without an example only refines the types of another one.
   if (examples.length === 0) return [code(signature), description]
@@ -45,12 +49,19 @@ function signatureBlocks(declaration: Declaration, pages: readonly Page[]): Bloc
     code(signature),
     description,
     ...titled('Parameters', [list(params.map(({ name, text }) => `\`${name}\`: ${text}`))]),
-    ...titled('Options', options ? fieldBlocks('Option', fieldsOf(options, declaration.module)) : []),
+    ...titled('Options', fieldBlocks('Option', optionsOf(declaration))),
     returns === undefined ? '' : `**Returns** ${returns.replace(/^./, first => first.toLowerCase())}`,
     ...titled('Errors', [list(throws.map(withErrorLinks))]),
     ...titled('Example', examples.map(code)),
     types.length === 0 ? '' : `Types: ${types.join(', ')}`
   ]
+}
+
+/** Fields that are declared inside the signature have no comment. The description covers them. */
+function optionsOf(declaration: Declaration): Field[] {
+  const type = parametersOf(declaration).find(({ name }) => /options$/i.test(name))?.type
+  const fields = type === undefined ? [] : fieldsOf(type, declaration.module)
+  return fields.filter(field => typeof field === 'string' || field.doc.description !== '')
 }
 
 function signatureOf(declaration: Declaration): string {
@@ -88,6 +99,7 @@ function typeSection(type: Declaration, pages: readonly Page[]): Blocks {
 /** What a type consists of, apart from its methods. */
 function shapeBlocks(type: Declaration): Blocks {
   const { name, node, module } = type
+  if (name === 'default') return []
   if (name in SHARED_TYPES && name !== 'CallOptions') return [`See ${SHARED_TYPES[name]}.`]
   if (node.type !== 'TSInterfaceDeclaration' && node.type !== 'ClassDeclaration') return [code(module.text(node))]
   const head = code(oneLine(module.text({ start: node.start, end: node.body.start })).trim())
