@@ -1,4 +1,4 @@
-/** Copies the files of the dashboard into the package, and the chart library into it. Nothing else of it is built. */
+/** Copies the files that no compiler handles: the page of the dashboard with its chart library, and that of the example. */
 import { copyFileSync, cpSync, mkdirSync, writeFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { dirname, join } from 'node:path'
@@ -16,3 +16,4 @@ copyFileSync(join(chart, 'LICENSE'), join(page, 'uplot.LICENSE'))
 writeFileSync(join(page, 'package.json'), '{ "type": "module" }\n')
 // The programs of the tests run the single modules.
 cpSync(page, join(root, 'dist', 'lib', 'integrations', 'dashboard', 'page'), { recursive: true })
+copyFileSync(join(root, 'demo', 'auction', 'page.html'), join(root, 'dist', 'demo', 'auction', 'page.html'))

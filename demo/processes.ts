@@ -5,6 +5,9 @@ import { join } from 'node:path'
 /** The demo cannot go on. The message says what to do. */
 export class DemoError extends Error {}
 
+/** Warnings of the mesh are among the events of the dashboard. In the terminal, they would hide the scenario's output. */
+const QUIET = { NODE_NO_WARNINGS: '1' }
+
 const children = new Set<ChildProcess>()
 
 process.on('exit', () => {
@@ -21,12 +24,10 @@ export interface Started {
  * Starts a program of this folder. Resolves when it listens, and rejects if it exits before. On a busy machine that takes
  * minutes, so there is no deadline.
  */
-export function start(program: string, args: readonly string[]): Promise<Started> {
+export function start(program: string, args: readonly string[], env: NodeJS.ProcessEnv = QUIET): Promise<Started> {
   const child = fork(join(import.meta.dirname, program), args, {
     stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
-    // Warnings of the mesh are among the events of the dashboard. In the terminal, they would hide the output of the
-    // scenario.
-    env: { ...process.env, NODE_NO_WARNINGS: '1' }
+    env: { ...process.env, ...env }
   })
   children.add(child)
   const ended = new Promise<void>(resolve => child.once('exit', () => resolve()))
