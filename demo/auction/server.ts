@@ -145,7 +145,6 @@ const schedule = every(2_000, tick =>
 process.once('SIGTERM', async () => {
   await schedule.stop()
   await io.close() // closes the HTTP server too
-  await following.stop()
   await mesh.leave() // hands values, sessions, counts and ticks over to the other processes
   process.exit()
 })

@@ -122,6 +122,11 @@ describe('the package', () => {
     expect(consumer.packed.entryCount).toBeLessThan(FILES_MAX)
   })
 
+  it('leaves out the example application, which needs packages that it does not install', () => {
+    expect(existsSync(join(ROOT, 'dist/demo/auction'))).toBe(true)
+    expect(existsSync(join(consumer.installed, 'dist/demo/auction'))).toBe(false)
+  })
+
   it('has no character in its code that doubles the memory of a file', () => {
     const code = join(consumer.installed, 'dist/commonjs')
     const files = readdirSync(code).filter(file => file.endsWith('.js'))
