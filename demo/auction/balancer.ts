@@ -47,7 +47,8 @@ export class Balancer {
     const { url: path, method, headers } = incoming
     const outgoing = request(backend.url, { path, method, headers }, answer => {
       response.writeHead(answer.statusCode as number, answer.headers)
-      pipeline(answer, response, () => response.end())
+      // If either side breaks off, this closes the other. Nobody is left to tell.
+      pipeline(answer, response, () => {})
     })
     outgoing.on('error', error =>
       response.headersSent ? response.destroy() : response.writeHead(502).end(error.message)
