@@ -58,13 +58,16 @@ const products = mesh.cache('products', {
     return { ...(rows[0] as Product), loadedBy: process.pid }
   }
 })
-const following = await followPostgres(mesh, { connect: () => new Client(DATABASE_URL), tables: { products } })
+const following = await followPostgres(mesh, {
+  connect: () => new Client(DATABASE_URL),
+  tables: { products }
+})
 
 // Socket.IO
 
 const io = new Server(server, { adapter: createAdapter(mesh), transports: ['websocket'] })
 
-/** Tells all browsers to reload, as soon as no process can answer with a price from before this call. */
+/** Tells all browsers to fetch the prices, once the old ones are invalidated. */
 async function publishPrices(): Promise<void> {
   await following.caughtUp()
   io.emit('prices')
@@ -145,7 +148,7 @@ const schedule = every(2_000, tick =>
 process.once('SIGTERM', async () => {
   await schedule.stop()
   await io.close() // closes the HTTP server too
-  await mesh.leave() // hands values, sessions, counts and ticks over to the other processes
+  await mesh.leave() // hands values, sessions, counts and ticks to the others
   process.exit()
 })
 
