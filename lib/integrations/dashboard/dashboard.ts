@@ -244,12 +244,8 @@ async function exampleOf(mesh: Mesh, cache: string): Promise<{ example?: Key | n
   }
 }
 
-/**
- * People type a list as JSON, like `["acme", 42]`. Anything else is a string.
- *
- * @hidden
- */
-export function keyOf(typed: string): Key {
+/** People type a list as JSON, like `["acme", 42]`. Anything else is a string. */
+function keyOf(typed: string): Key {
   if (!typed.startsWith('[')) return typed
   try {
     return JSON.parse(typed) as Key
