@@ -17,9 +17,9 @@ const ROOT = resolve(import.meta.dirname, '../../..')
 const consumer = new Consumer()
 const require = createRequire(import.meta.url)
 
-/** The package had 11 MB in 1,423 files once. */
-const UNPACKED_BYTES_MAX = 3_600_000
-const FILES_MAX = 220
+/** The package includes its documentation. It had 11 MB in 1,423 files once. */
+const UNPACKED_BYTES_MAX = 4_100_000
+const FILES_MAX = 270
 
 /** The entries for these packages import them. */
 const PEERS = ['@nestjs/cache-manager', '@nestjs/common', '@opentelemetry/api', 'socket.io-adapter']
