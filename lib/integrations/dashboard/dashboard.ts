@@ -12,7 +12,7 @@ import { EventEmitter } from 'node:events'
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import { isMeshError, type Key, type Mesh, MeshError } from '../../index.ts'
 import { checkMesh } from '../shared/check-mesh.ts'
-import { type KeyReport, keyReportOf } from '../shared/key-report.ts'
+import { type KeyReport, keyOf, keyReportOf } from '../shared/key-report.ts'
 import { type Authorize, isFromElsewhere, isSameOrigin, refusalOf } from './access.ts'
 import { type Action, Actions } from './actions.ts'
 import { type Listener, originOf, TerminalLine } from './address.ts'
@@ -241,16 +241,6 @@ async function exampleOf(mesh: Mesh, cache: string): Promise<{ example?: Key | n
   } catch (error) {
     if (isMeshError(error)) return {}
     throw error
-  }
-}
-
-/** People type a list as JSON, like `["acme", 42]`. Anything else is a string. */
-function keyOf(typed: string): Key {
-  if (!typed.startsWith('[')) return typed
-  try {
-    return JSON.parse(typed) as Key
-  } catch {
-    return typed
   }
 }
 

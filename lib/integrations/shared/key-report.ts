@@ -2,7 +2,7 @@
  * Explains a key to people: who has it, until when it is fresh, why it is missing, and its last events. The dashboard and
  * the command line show the same sentences.
  */
-import type { Explanation } from '../../index.ts'
+import type { Explanation, Key } from '../../index.ts'
 import { sizeText, timeText } from './amounts.ts'
 
 export interface KeyReport {
@@ -15,6 +15,16 @@ export interface KeyReport {
 
 /** Names of members for people, by id. */
 export type Names = ReadonlyMap<string, string>
+
+/** People type a list as JSON, like `["acme", 42]`. Anything else is a string. */
+export function keyOf(typed: string): Key {
+  if (!typed.startsWith('[')) return typed
+  try {
+    return JSON.parse(typed) as Key
+  } catch {
+    return typed
+  }
+}
 
 export function keyReportOf(explanation: Explanation, names: Names, nowMs: number): KeyReport {
   const name = (id: string): string => names.get(id) ?? id

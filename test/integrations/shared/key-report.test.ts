@@ -1,7 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import type { Explanation } from '../../../lib/index.ts'
-import { keyOf } from '../../../lib/integrations/dashboard/dashboard.ts'
-import { keyReportOf } from '../../../lib/integrations/shared/key-report.ts'
+import { keyOf, keyReportOf } from '../../../lib/integrations/shared/key-report.ts'
 
 const NOW = 1_000_000
 const NAMES = new Map(Object.entries({ id1: 'web[1]', id2: 'web[2]' }))
