@@ -27,11 +27,11 @@ export interface CommandReplies {
   INCR: number
   /** Subtracts 1. */
   DECR: number
-  /** Adds a whole number. */
+  /** Adds an integer. */
   INCRBY: number
-  /** Subtracts a whole number. */
+  /** Subtracts an integer. */
   DECRBY: number
-  /** Adds a number with decimals, exactly. Returns the sum as a string. */
+  /** Adds a decimal number, exactly. Returns the sum as a string. */
   INCRBYFLOAT: Buffer
   /** Adds bytes at the end. Returns the length. */
   APPEND: number
@@ -41,9 +41,9 @@ export interface CommandReplies {
   SETBIT: number
   /** Returns one bit. */
   GETBIT: number
-  /** Counts the bits that are 1, also between two places. */
+  /** Counts the bits that are 1, optionally within a range. */
   BITCOUNT: number
-  /** Returns the place of the first bit that is 1 or 0, or -1. */
+  /** Returns the offset of the first bit that is 1 or 0, or -1. */
   BITPOS: number
   /** Adds elements to a HyperLogLog, which counts distinct elements in at most 12 KB. Returns 1 if it has changed. */
   PFADD: number
@@ -55,7 +55,7 @@ export interface CommandReplies {
   SET: 'OK' | Buffer | null
   /** Writes a value if there is none. Returns 1 if it was written. */
   SETNX: number
-  /** Writes a value that expires after so many seconds. The time comes first. */
+  /** Writes a value that expires after the given number of seconds, which is the first argument. */
   SETEX: 'OK'
   /** The same in milliseconds. */
   PSETEX: 'OK'
@@ -67,25 +67,22 @@ export interface CommandReplies {
   GETEX: Buffer | null
   /** Deletes the value if it equals the argument. Returns 1 if it did. */
   DELIFEQ: number
-  /**
-   * Expires the value after so many seconds, with the options `NX`, `XX`, `GT` and `LT`. Returns 1 if the time has
-   * changed.
-   */
+  /** Sets the TTL in seconds, with the options `NX`, `XX`, `GT` and `LT`. Returns 1 if it was changed. */
   EXPIRE: number
   /** The same in milliseconds. */
   PEXPIRE: number
-  /** The same at a time, in seconds since 1970. */
+  /** Sets the expiry as a Unix time in seconds. */
   EXPIREAT: number
-  /** The same at a time, in milliseconds since 1970. */
+  /** Sets the expiry as a Unix time in milliseconds. */
   PEXPIREAT: number
-  /** Keeps the value for ever. Returns 1 if it had an expiry. */
+  /** Removes the TTL. Returns 1 if there was one. */
   PERSIST: number
   /** Returns `string`, `hash`, `set`, `zset`, `list` or `stream`, or `none`. */
   TYPE: 'string' | 'hash' | 'list' | 'set' | 'zset' | 'stream' | 'none'
 
   /** Writes fields of a hash: a field and its value, and so on. Returns the number of new fields. */
   HSET: number
-  /** The same, with another reply. */
+  /** The same as `HSET`, but returns `OK`. */
   HMSET: 'OK'
   /** Writes a field if it is new. Returns 1 if it was written. */
   HSETNX: number
@@ -105,18 +102,18 @@ export interface CommandReplies {
   HSTRLEN: number
   /** Returns 1 if there is such a field. */
   HEXISTS: number
-  /** Deletes fields. Returns how many there were. */
+  /** Deletes fields. Returns how many were removed. */
   HDEL: number
-  /** Adds a whole number to a field. Returns the sum. */
+  /** Adds an integer to a field. Returns the sum. */
   HINCRBY: number
-  /** Adds a number with decimals to a field, exactly. Returns the sum as a string. */
+  /** Adds a decimal number to a field, exactly. Returns the sum as a string. */
   HINCRBYFLOAT: Buffer
-  /** Returns a field at random, or so many. With `WITHVALUES`, each one comes with its value. */
+  /** Returns a random field, or `count` of them. With `WITHVALUES`, each one comes with its value. */
   HRANDFIELD: Buffer | null | readonly Buffer[] | readonly (readonly [Buffer, Buffer])[]
 
   /** Adds members to a set. Returns how many are new. */
   SADD: number
-  /** Removes members. Returns how many there were. */
+  /** Removes members. Returns how many were removed. */
   SREM: number
   /** Returns 1 if there is such a member. */
   SISMEMBER: number
@@ -126,16 +123,16 @@ export interface CommandReplies {
   SMEMBERS: ReadonlySet<Buffer>
   /** Returns the number of members. */
   SCARD: number
-  /** Removes a member at random, or so many, and returns them. */
+  /** Removes and returns a random member, or `count` of them. */
   SPOP: Buffer | null | ReadonlySet<Buffer>
-  /** Returns a member at random, or so many. */
+  /** Returns a random member, or `count` of them. */
   SRANDMEMBER: Buffer | null | readonly Buffer[]
 
   /** Writes scores and their members, with the options `NX`, `XX`, `GT`, `LT`, `CH` and `INCR`. Returns how many are new. */
   ZADD: number | string | null
   /** Adds to the score of a member. Returns the sum as a string. */
   ZINCRBY: string
-  /** Removes members. Returns how many there were. */
+  /** Removes members. Returns how many were removed. */
   ZREM: number
   /** Returns the number of members. */
   ZCARD: number
@@ -143,11 +140,11 @@ export interface CommandReplies {
   ZSCORE: string | null
   /** Returns the scores of several members. */
   ZMSCORE: readonly (string | null)[]
-  /** Returns the place of a member, from the lowest score. The first place is 0. */
+  /** Returns the rank of a member, which is 0 for the lowest score. */
   ZRANK: number | null
   /** The same from the highest score. */
   ZREVRANK: number | null
-  /** Returns the members between two places, with the options `BYSCORE`, `BYLEX`, `REV`, `LIMIT` and `WITHSCORES`. */
+  /** Returns the members between two indexes, with the options `BYSCORE`, `BYLEX`, `REV`, `LIMIT` and `WITHSCORES`. */
   ZRANGE: Members
   /** The same as `ZRANGE` with `REV`. */
   ZREVRANGE: Members
@@ -161,19 +158,19 @@ export interface CommandReplies {
   ZREVRANGEBYLEX: Members
   /** Counts the members between two scores. */
   ZCOUNT: number
-  /** Counts the members between two names. */
+  /** Counts the members in a lexicographical range. */
   ZLEXCOUNT: number
-  /** Removes the members between two places. Returns how many there were. */
+  /** Removes the members between two ranks. Returns how many were removed. */
   ZREMRANGEBYRANK: number
   /** The same between two scores. */
   ZREMRANGEBYSCORE: number
-  /** The same between two names. */
+  /** The same for a lexicographical range. */
   ZREMRANGEBYLEX: number
-  /** Removes the member with the lowest score, or so many, and returns them with their scores. */
+  /** Removes the member with the lowest score, or `count` of them, and returns them with their scores. */
   ZPOPMIN: Members
   /** The same with the highest scores. */
   ZPOPMAX: Members
-  /** Returns a member at random, or so many. With `WITHSCORES`, each one comes with its score. */
+  /** Returns a random member, or `count` of them. With `WITHSCORES`, each one comes with its score. */
   ZRANDMEMBER: Buffer | null | Members
 
   /** Adds values at the beginning of a list. Returns its length. */
@@ -184,25 +181,25 @@ export interface CommandReplies {
   LPUSHX: number
   /** The same as `RPUSH`, but only if there is a list. */
   RPUSHX: number
-  /** Removes the first value, or so many, and returns them. */
+  /** Removes and returns the first value, or `count` of them. */
   LPOP: Buffer | null | readonly Buffer[]
   /** The same from the end. */
   RPOP: Buffer | null | readonly Buffer[]
   /** Returns the number of values. */
   LLEN: number
-  /** Returns the values between two places. */
+  /** Returns the values between two indexes. */
   LRANGE: readonly Buffer[]
-  /** Returns the value at a place. -1 is the last one. */
+  /** Returns the value at an index. -1 is the last one. */
   LINDEX: Buffer | null
-  /** Writes the value at a place. */
+  /** Writes the value at an index. */
   LSET: 'OK'
-  /** Removes so many values that equal the argument. Returns how many there were. */
+  /** Removes up to `count` values that equal the argument. Returns how many were removed. */
   LREM: number
-  /** Removes all values except those between two places. */
+  /** Removes all values except those between two indexes. */
   LTRIM: 'OK'
   /** Writes a value `BEFORE` or `AFTER` another one. Returns the length, or -1 if there is no other one. */
   LINSERT: number
-  /** Returns the place of a value, with the options `RANK`, `COUNT` and `MAXLEN`. */
+  /** Returns the index of a value, with the options `RANK`, `COUNT` and `MAXLEN`. */
   LPOS: number | null | readonly number[]
 
   /**
@@ -218,9 +215,9 @@ export interface CommandReplies {
   XREVRANGE: readonly StreamEntry[] | null
   /** Returns the entries after an id, which may be followed by `COUNT`. It does not wait for new ones. */
   XREAD: readonly StreamEntry[]
-  /** Removes the oldest entries, by `MAXLEN` or `MINID`. Returns how many there were. */
+  /** Removes the oldest entries, by `MAXLEN` or `MINID`. Returns how many were removed. */
   XTRIM: number
-  /** Removes the entries with these ids. Returns how many there were. */
+  /** Removes the entries with these ids. Returns how many were removed. */
   XDEL: number
 }
 export type CommandName = keyof CommandReplies

@@ -81,46 +81,49 @@ function option<Given, Checked extends Partial<MeshSettings>>(
 
 /** All options of a mesh. */
 export const MESH_OPTIONS = {
-  /** Members with the same name and secret that can reach each other form one mesh. Required. */
+  /**
+   * The name of the mesh. Processes form one mesh if they have the same name and secret, and can reach each other.
+   * Required.
+   */
   name: option(undefined as string | undefined, (given, what) => ({
     name: checkText(given, what, "give the mesh a name, like { name: 'shop' }")
   })),
   /**
-   * True makes a mesh without a secret open: every process that reaches a port of it can join. All members must say so.
-   * Default false.
+   * Allows a mesh without a secret, which any process that can reach one of its ports may join. Every member must set
+   * it. Default false.
    */
   insecure: option(false, (given, what) => {
     if (typeof given === 'boolean') return { insecure: given }
     return refuse(what, 'true or false', given, 'It opens a mesh without a secret to everybody.')
   }),
   /**
-   * Where this member listens: `'host:port'`, or `'host:from-to'` for the first free port. Default '127.0.0.1:0'.
-   *
-   * False opens no socket. With `discovery` the member is then a client, which dials others and has no partitions.
-   * Two clients have no link, so one hears neither the topic messages nor the declarations of the other. Without
-   * `discovery` it is alone.
+   * The address on which this member listens: `'host:port'`, or `'host:from-to'` for the first free port of a range.
+   * Default '127.0.0.1:0'. With `false`, it opens no port. If it has `discovery`, it is then a client, which connects
+   * to the other members and stores no keys; otherwise it runs alone. Two clients are not connected, so they see
+   * neither each other's topic messages nor each other's cache declarations.
    */
   listen: option(undefined as string | false | undefined, (given, _, { options, around }) => {
     const isSolo = given === undefined && options.discovery === undefined && around.soloBecause !== undefined
     return { listen: isSolo ? false : checkListen(given, around) }
   }),
   /**
-   * Proves that a process belongs to the mesh. At least 32 random bytes. Required if other machines can reach `listen`.
-   * Otherwise the processes of one user share a secret by default. Write `[new, old]` while you replace it.
+   * The shared secret with which members authenticate each other: at least 32 random bytes. It is required if other
+   * machines can reach `listen`. To rotate it, pass `[new, old]` for the duration of the deploy. Default a generated
+   * secret, which the processes of one user on one machine share.
    */
   secret: option(undefined as string | readonly string[] | undefined, (given, _, { checked }) => ({
     secrets: checkSecrets(given, checked.listen as string | false, checked.insecure === true)
   })),
   /**
-   * The addresses that others dial, if they differ from `listen`, as with containers and NAT. A host alone has the port on
-   * which this member listens. Default: the routable one.
+   * The addresses at which other members can reach this one, if they differ from `listen`, as behind NAT or a published
+   * container port. An address without a port gets the port on which this member listens. Default the routable address.
    */
   announce: option(undefined as readonly string[] | undefined, (given, what) => ({
     announce: checkAnnounce(given, what)
   })),
   /**
-   * Where to look for other members. Default `[local()]`. Required if other machines can reach `listen`. Each source must
-   * answer within 2 s.
+   * Where to look for other members, such as `seeds()` or `dns()`. It is required if other machines can reach `listen`.
+   * Each source must answer within 2 s. Default `[local()]`.
    */
   discovery: option(undefined as readonly Discovery[] | undefined, (given, what, { checked, around }) => {
     const sources = checkDiscovery(given, what, checked.listen as string | false, around)
@@ -128,8 +131,9 @@ export const MESH_OPTIONS = {
     return { sources }
   }),
   /**
-   * The most that this member stores, all caches together. The process may take twice as much for it. Default the smaller
-   * of 256 MB and 15 % of the container.
+   * The memory limit for the values of all caches in this member, including the backups that it holds for others. When
+   * it is reached, values are evicted. The process can need twice this amount to store them. Default the smaller of 256
+   * MB and 15 % of the container.
    */
   memory: option(undefined as Bytes | undefined, (given, what, { around }) => ({
     memoryBytes:
@@ -138,38 +142,48 @@ export const MESH_OPTIONS = {
         : memoryBytes(given, what)
   })),
   /**
-   * The most that the near copies of all caches take in this process, in addition to `memory`. To remember who has copies
-   * of its own keys, a member uses up to half as much again. Default a third of `memory`, and at most 128 MB.
+   * The memory limit for the near copies of all caches in this process, in addition to `memory`. A member uses up to
+   * half as much again to track which processes have copies of its own keys. Default a third of `memory`, and at most
+   * 128 MB.
    */
   nearMemory: option(undefined as Bytes | undefined, (given, what, { checked }) => ({
     nearMemoryBytes:
       given === undefined ? defaultNearMemoryBytes(checked.memoryBytes as number) : memoryBytes(given, what)
   })),
-  /** The share of keys in proportion to other members. A member of weight 0 has none. Default 1. */
+  /**
+   * This member's share of the keys, relative to the other members: with a weight of 2 it stores twice as many as one
+   * with 1, and with 0 it stores none. Default 1.
+   */
   weight: option(undefined as number | undefined, (given, what, { checked }) => ({
     weight: checkWeight(given, what, checked.listen === false && checked.sources?.length !== 0)
   })),
   /**
-   * True gives the keys a thread of their own, which is a second member. It answers others in time while your code blocks
-   * the event loop. Loaders and all other functions stay in your thread. It has no effect on a member without keys.
-   * Default false.
+   * Stores the keys of this process in a worker thread, which joins as a second member and keeps answering other
+   * processes while your code blocks the event loop. Loaders and your other callbacks still run in the main thread. It
+   * has no effect on a member that stores no keys. Default false.
    */
   thread: option(false, (given, what, { checked }) => {
     if (typeof given !== 'boolean')
       return refuse(what, 'true or false', given, 'It moves the keys to a thread of their own.')
     return { thread: given && checked.listen !== false && checked.weight !== 0 }
   }),
-  /** The zone of this member. Copies of a value lie in different zones. With one zone, they lie on different hosts. Default none. */
+  /**
+   * The availability zone of this member. The replicas of a value are placed in different zones, or on different hosts
+   * if there is only one zone. Default none.
+   */
   zone: option(undefined as string | undefined, (given, what) => ({ zone: checkLabel(given, what) ?? '' })),
-  /** The machine of this member. Default its host name. */
+  /**
+   * The machine on which this member runs, so that the replicas of a value are placed on different machines. Set it in
+   * containers, where each one has a host name of its own. Default its host name.
+   */
   host: option(undefined as string | undefined, (given, what, { around }) => ({
     host: checkLabel(given, what) ?? around.host
   })),
-  /** The region of this member. Each region has a mesh of its own. Default none. */
+  /** The name of this member's region. Each region is a separate mesh, and `regions` connects them. Default none. */
   region: option(undefined as string | undefined, (given, what) => ({ region: checkLabel(given, what) ?? '' })),
   /**
-   * The other regions, and where to look for their members. They hear of each change here, and this region of each change
-   * there. It needs `region`. Default none.
+   * The other regions by name, each with the discovery sources that find its members. Changes are sent asynchronously
+   * in both directions. It requires `region`. Default none.
    */
   regions: option(
     undefined as Readonly<Record<string, readonly Discovery[]>> | undefined,
@@ -178,8 +192,9 @@ export const MESH_OPTIONS = {
     })
   ),
   /**
-   * With fewer members, all operations of caches and counters are refused with ERR_MESH_MIN_MEMBERS. More than half of
-   * your members keeps the smaller side of a split from serving. Clients (`listen: false`) do not count. Default 1.
+   * A quorum: while this process sees fewer members, all operations on caches and counters fail with
+   * `ERR_MESH_MIN_MEMBERS`. Set it to more than half of your members to keep the smaller side of a network partition
+   * from serving. Clients (`listen: false`) are not counted. Default 1.
    */
   minMembers: option(1, (given, what) => ({
     minMembers: wholeNumber(
@@ -191,28 +206,34 @@ export const MESH_OPTIONS = {
     )
   })),
   /**
-   * How long a delete is remembered. After a longer split, old values that may have been deleted are dropped. At least
-   * '10s', and longer than any load. With `persist`, a process that comes later than this after a restart starts without
-   * its files. Default '1h'.
+   * How long a delete is remembered, so that an outdated replica cannot bring the value back. After a network partition
+   * that lasts longer, old values that may have been deleted are dropped. With `persist`, a process that rejoins later
+   * than this after a full restart discards its files. It must be at least '10s', and longer than any load. Default
+   * '1h'.
    */
   tombstoneTtl: option('1h' as Duration, (given, what) => ({ tombstoneTtlMs: tombstoneTtlMs(given, what) })),
-  /** Bytes a second that this member sends or fetches at most, while keys move to other members. Default '32mb'. */
+  /**
+   * The maximum number of bytes per second that this member sends or fetches while keys are rebalanced. Default '32mb'.
+   */
   transferRate: option('32mb' as Bytes, (given, what) => ({ transferBytesPerSecond: transferRate(given, what) })),
   /**
-   * A folder on a local disk. After a restart of all processes, the values come back from there. Each process has files of
-   * its own in it, so all may name the same folder. Default none.
+   * A directory on a local disk in which this member saves its values, so that the cache is restored after a restart of
+   * all processes. Each process has its own files in it, so they can all use the same directory. Default none.
    */
   persist: option(undefined as string | undefined, (given, what) => {
     if (given === undefined || (typeof given === 'string' && given !== '')) return { persist: given }
     return refuse(what, 'the path of a folder', given, "Write persist: './cache'.")
   }),
   /**
-   * How long one call to another member may take. Loads and copies may take longer. A read or a write is sent again if
-   * the member answers nothing for so long, and has two and a half times as long. A value below 2 s also shortens the read
-   * leases of near copies. Default '2s'.
+   * The timeout of one request to another member; loads and bulk transfers may take longer. A read or write is retried
+   * if the member is silent for this long, and fails after two and a half times this duration. A value below 2 s also
+   * shortens the read leases of near copies. Default '2s'.
    */
   timeout: option('2s' as Duration, (given, what) => ({ timeoutMs: timerMs(given, what) })),
-  /** Gets warnings. Default `process.emitWarning`, which also gets those for which the logger throws. False drops them. */
+  /**
+   * A logger for warnings, such as pino or `console`, or `false` to discard them. If the logger throws, the warning
+   * goes to `process.emitWarning` instead. Default `process.emitWarning`.
+   */
   log: option(undefined as Logger | false | undefined, (given, what) => ({ log: checkLog(given, what) }))
 }
 

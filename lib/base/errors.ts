@@ -18,107 +18,107 @@ export const ERROR_CODES = {
   ERR_MESH_OPTION: {
     when: 'An option or argument is missing, unknown or of the wrong type.',
     retryable: false,
-    todo: 'Correct the call; the message has the line to write.'
+    todo: 'Correct the call. The message shows what to write.'
   },
   ERR_MESH_KEY: {
-    when: 'A key is not a string or an array of strings, numbers and booleans, is empty, or is over 8,000 bytes.',
+    when: 'A key is empty, is over 8,000 bytes, or is neither a string nor an array of strings, numbers and booleans.',
     retryable: false,
-    todo: 'Build the key from the ids that name the entry; hash a long one.'
+    todo: 'Build the key from the ids that identify the entry, and hash it if it is long.'
   },
   ERR_MESH_VALUE: {
-    when: 'A value would not survive encoding (undefined, a function, a promise, a class instance, a cycle, a key `__proto__`, half a surrogate pair), stored bytes cannot be decoded or decompressed, a counter would leave the range of exact numbers, or a command of `apply` does not suit the value or its arguments.',
+    when: 'A value would not survive encoding (undefined, a function, a promise, a class instance, a cycle, a `__proto__` key, a lone surrogate). Also used if stored bytes cannot be decoded or decompressed, a counter would leave the range of exact numbers, or an `apply` command does not fit the value or its arguments.',
     retryable: false,
-    todo: 'Store plain data, or give the cache a codec; the message has the path.'
+    todo: 'Store plain data, or give the cache a `codec`. The message has the path to the offending part.'
   },
   ERR_MESH_VALUE_TOO_LARGE: {
-    when: 'A value is larger than maxValueBytes before compression, or larger than all that its primary may hold of the cache; or a message of a topic is over 16 MiB.',
+    when: 'A value exceeds `maxValueBytes` before compression, or all the memory that its primary may use for the cache. Also used for a topic message of over 16 MiB.',
     retryable: false,
     todo: 'Raise the limit that the message names, or cache something smaller.'
   },
   ERR_MESH_REDEFINED: {
-    when: 'A mesh of this name runs in this process already, or a cache or counter is declared again differently.',
+    when: 'A mesh of this name is already running in this process, or a cache or counter is declared again with different options.',
     retryable: false,
-    todo: 'Declare it once; `sharedMesh` gives the mesh there is.'
+    todo: 'Declare it only once. `sharedMesh` returns the existing mesh.'
   },
   ERR_MESH_LOAD: {
-    when: 'The loader failed; `cause` tells how, the same in whichever process it ran.',
+    when: 'The loader failed. `cause` describes its error, in the same form whichever process ran the loader.',
     retryable: true,
-    todo: 'Look at `cause`.'
+    todo: 'Check `cause`.'
   },
   ERR_MESH_LOAD_TIMEOUT: {
-    when: 'The loader did not settle within loadTimeout and was aborted.',
+    when: 'The loader did not settle within `loadTimeout`, and was aborted.',
     retryable: true,
-    todo: 'Raise loadTimeout, or make the loader honour its signal.'
+    todo: 'Raise `loadTimeout`, or make the loader honour its `signal`.'
   },
   ERR_MESH_BACKOFF: {
-    when: 'The last load of this key failed, or the origin keeps failing, and it is left alone for a moment; nothing was loaded.',
+    when: 'The loader was not called, because the last load of this key failed or the origin keeps failing, and cachemesh is backing off.',
     retryable: true,
-    todo: 'Try again later; staleIfError answers with what was there before.'
+    todo: 'Retry later. With `staleIfError`, callers get the previous value instead.'
   },
   ERR_MESH_WRITER: {
-    when: "The cache's `writer` failed or did not settle within writerTimeout or the `timeout` of the call; `cause` tells how. The cache holds no value of the key. With `outcome: 'unknown'` the origin may have it.",
+    when: "The cache's `writer` failed, or did not settle within `writerTimeout` or the call's `timeout`. The cache holds no value for the key. With `outcome: 'unknown'`, the write may have reached the origin.",
     retryable: true,
-    todo: 'Look at `cause`.'
+    todo: 'Check `cause`.'
   },
   ERR_MESH_TIMEOUT: {
-    when: "No answer from the mesh within the time of the call. With `outcome: 'unknown'` a change may have been made.",
+    when: "The mesh did not answer within the call's timeout. With `outcome: 'unknown'`, the write may have been applied.",
     retryable: true,
-    todo: 'Try again. An add or a comparison whose outcome is unknown is not retryable: read first.'
+    todo: 'Retry. An `add` or a compare-and-set whose outcome is unknown is not retryable: read the value first.'
   },
   ERR_MESH_OVERLOADED: {
-    when: 'A queue is at its cap; nothing was done.',
+    when: 'A queue is full. The call had no effect.',
     retryable: true,
-    todo: 'Slow down, then try again.'
+    todo: 'Slow down, and then retry.'
   },
   ERR_MESH_UNAVAILABLE: {
-    when: 'No member that could answer is reachable, or none that may know what the change depends on; a change was not made.',
+    when: 'No member that could answer is reachable, or none that may have the value on which the write depends. A write was not applied.',
     retryable: true,
-    todo: 'Try again. If the cache has a loader, `get` does not fail like this.'
+    todo: 'Retry. If the cache has a loader, `get` does not fail in this way.'
   },
   ERR_MESH_BACKUPS: {
-    when: "The primary of the key has made the change, and fewer backups have it than the call waits for: `written`, `acked`, `wanted`, `missing`. From `waitForBackups` with `outcome: 'unknown'`: a member that accepted changes has departed. From `waitForBackups` with `regions: true`, `missing` names the regions that have not heard of the changes.",
+    when: "The key's primary has applied the write, but too few backups have confirmed it; see `written`, `acked`, `wanted` and `missing`. If `waitForBackups` fails with `outcome: 'unknown'`, a member that had accepted writes has departed. If it was called with `regions: true`, `missing` names the regions that have not received the changes.",
     retryable: true,
-    todo: 'The change stays and is copied when that is possible: wait with `waitForBackups`, read it, or ask for fewer by `backupAcks`. Make a delete again. An add or a comparison has been made and is not retryable.'
+    todo: 'The write stays in place, and is replicated when possible. Wait with `waitForBackups`, read the value, or lower `backupAcks`. Repeat a `delete`. An `add` or a compare-and-set has been applied, and is not retryable.'
   },
   ERR_MESH_MIN_MEMBERS: {
-    when: 'Fewer members are here than `minMembers`, as on the smaller side of a split; nothing was done.',
+    when: 'The mesh has fewer members than `minMembers`, for example on the smaller side of a network partition. The call had no effect.',
     retryable: true,
-    todo: 'Try again when the others are back, or answer without the cache; a smaller minMembers serves alone.'
+    todo: 'Retry when the other members are back, or answer without the cache. Lower `minMembers` to serve with fewer members.'
   },
   ERR_MESH_CONFLICT: {
-    when: 'Others changed the key each time that update tried, were writing it to the origin all the time, or the cache did not keep the loaded row; nothing was changed.',
+    when: 'Other writes won every attempt of an `update`, other callers kept writing the key to the origin, or the cache did not keep the loaded row. Nothing was changed.',
     retryable: true,
-    todo: 'Try again, or spread what so many change over several keys or a counter.'
+    todo: 'Retry, or spread a heavily contended value over several keys, or use a counter.'
   },
   ERR_MESH_LOCK_TIMEOUT: {
-    when: '`using` did not get its lock within `wait`, and has not run the work. If a fault of the mesh was the reason, `cause` has it.',
+    when: '`using` did not get its lock within `wait`, and has not run the work. If a fault of the mesh was the reason, it is in `cause`.',
     retryable: true,
-    todo: 'Try again, raise `wait`, or hold the lock more briefly.'
+    todo: 'Retry, raise `wait`, or hold the lock for less time.'
   },
   ERR_MESH_LOCK_LOST: {
-    when: 'The reason of the `signal` of a lock whose lease has ended before its release. Another process may hold the lock.',
+    when: "A lock's lease ended before it was released, and its `signal` was aborted with this error. Another process may hold the lock.",
     retryable: true,
     todo: 'Stop the work, and take the lock again. Raise `ttl` if the process blocks for that long.'
   },
   ERR_MESH_PARTIAL: {
-    when: 'A part failed: of a batch some keys, of a clear or of tags some members. `values` has what succeeded, `errors` the failures by position.',
+    when: 'A batch failed for some keys, or some members did not confirm a clear or a tag invalidation. `values` has what succeeded, and `errors` has the failures by position.',
     retryable: false,
-    todo: 'Look at `errors`; of members it is retryable.'
+    todo: 'Check `errors`. If members failed to confirm, the error is retryable.'
   },
   ERR_MESH_SECRET: {
-    when: 'An address to listen on or to dial is not loopback and there is no secret, or the secret is too short.',
+    when: 'The secret is too short, or there is no secret and an address to listen on or to dial is not a loopback address.',
     retryable: false,
-    todo: 'Give every member the same secret: openssl rand -base64 32'
+    todo: 'Give every member the same secret. Generate one with `openssl rand -base64 32`.'
   },
   ERR_MESH_LISTEN: {
-    when: 'The address cannot be listened on or announced, or a start finds no free file descriptor.',
+    when: 'The address cannot be listened on or announced, or no file descriptor is available at startup.',
     retryable: false,
-    todo: 'Give another port or a range, announce one address, or raise the limit of open files.'
+    todo: 'Use another port or a port range, announce one address, or raise the limit on open files.'
   },
   ERR_MESH_LEFT: {
     when: 'This member has left the mesh.',
     retryable: false,
-    todo: 'Create a new one to go on.'
+    todo: 'Call `createMesh` again to continue.'
   }
 } as const satisfies Record<string, ErrorMeaning>
 
@@ -150,7 +150,10 @@ export class MeshError extends Error {
   readonly key?: string
   /** The id of the member, if the error concerns one. */
   readonly member?: string
-  /** Set if the change may have been made. Without it, the failed change was not made. */
+  /**
+   * Set if the write may have been applied. Without it, the write was not applied, unless the code is
+   * `ERR_MESH_BACKUPS` or `ERR_MESH_PARTIAL`.
+   */
   readonly outcome?: 'unknown'
   readonly [BRAND] = true
 

@@ -15,13 +15,16 @@ export class Stats {
   readsHedgedTotal = 0
   /** Reads that were sent to a backup instead of the primary of the key, which was unreachable or silent. */
   failoversTotal = 0
-  /** Failed or late calls whose caller went on without the mesh, such as a rate limiter that counted in its process. */
+  /**
+   * Failed or slow calls after which the caller continued without the mesh, such as a rate limiter that counted
+   * locally.
+   */
   fallbacksTotal = 0
-  /** Writes sent again, because a link was lost, no answer came, or the key had another primary. */
+  /** Writes that were retried, because a link was lost, no answer came, or the key had moved to another primary. */
   writesResentTotal = 0
-  /** Writes of other members that were received again. They were not applied a second time. */
+  /** Retried writes of other members that were recognized, and not applied a second time. */
   writesDeduplicatedTotal = 0
-  /** Loader calls begun in this process. */
+  /** Loader calls started in this process. */
   loadsTotal = 0
   /** Loads made without the primary, because it was unreachable or did not answer. The mesh does not store their results. */
   loadsUnstoredTotal = 0
@@ -29,39 +32,44 @@ export class Stats {
   loadsBackedOffTotal = 0
   /** Loads aborted because no caller in the mesh waited for them any more. */
   loadsAbortedTotal = 0
-  /** Loader calls refused because too many waited, none was possible within loadTimeout, or the circuit breaker was open. */
+  /**
+   * Loader calls refused because the queue was full, the wait exceeded `loadTimeout`, or the circuit breaker was open.
+   */
   loadsRefusedTotal = 0
   /** Times that a circuit breaker opened, repeated openings included. Only the coordinator of the cache counts them. */
   breakersOpenedTotal = 0
-  /** Loads that were not begun, because the key filter denies the key. */
+  /** Loads that were skipped, because the key filter says that the key does not exist. */
   loadsDeniedTotal = 0
   /** Results of loads that were not stored, because the key was written, deleted or moved meanwhile. */
   loadsFencedTotal = 0
-  /** Leases that ended without a result, because their holder died, left or was silent. */
+  /** Loads delegated to another member that ended without a result, because that member crashed, left or was silent. */
   leasesLostTotal = 0
-  /** Calls of `writer` begun in this process. */
+  /** Calls of `writer` started in this process. */
   originWritesTotal = 0
   /** Calls of `writer` that threw or timed out. */
   originWritesFailedTotal = 0
   /** Keys left without a value, because this member could not know which value the origin has. */
   originWritesContestedTotal = 0
-  /** Values for write-behind that the origin never got, because `retryFor` was over, this member left first, or others changed the key while it was away. */
+  /**
+   * Write-behind values that never reached the origin, because `retryFor` expired, this member left first, or others
+   * changed the key while it was away.
+   */
   originWritesLostTotal = 0
-  /** Writes refused because too many waited for the origin. */
+  /** Writes refused because the queue of writes to the origin was full. */
   originWritesRefusedTotal = 0
   /** Loaded values larger than maxValueBytes. Callers get them, but they are not stored. */
   valuesTooLargeTotal = 0
   /** Values evicted to make room. */
   evictionsTotal = 0
-  /** Values dropped because their time was over. Backups count too. */
+  /** Values dropped because they expired, including backups. */
   expirationsTotal = 0
-  /** Tombstones dropped before their time, because there were too many. */
+  /** Tombstones dropped before `tombstoneTtl`, because there were too many. */
   tombstonesEvictedTotal = 0
   /** Partitions that this member dropped as a backup, because it lacked memory. */
   backupPartitionsDroppedTotal = 0
   /** Range and tag tombstones that were merged into a wider one or dropped, because there were too many. */
   rangeTombstonesFoldedTotal = 0
-  /** Writes that were made, but that too few backups acknowledged in time. */
+  /** Writes that were applied, but that too few backups acknowledged in time. */
   writesUnderReplicatedTotal = 0
   /** Records fetched from other members, as their new primary. */
   recordsPulledTotal = 0
@@ -69,7 +77,7 @@ export class Stats {
   recordsPushedTotal = 0
   /** Bytes of these fetched and sent records. */
   transferBytesTotal = 0
-  /** Values written on two sides of a split, or in two regions, that the `merge` of their cache had to decide about. */
+  /** Conflicts after a network partition, or between regions, that the `merge` function of a cache resolved. */
   mergesTotal = 0
   /** Calls of `merge` that threw or returned a value that cannot be stored. The later value stayed. */
   mergesFailedTotal = 0
@@ -103,7 +111,7 @@ export class Stats {
   authFailuresTotal = 0
   /** Links closed because the peer was silent for too long. */
   linksSilentTotal = 0
-  /** View syncs begun with peers. */
+  /** View syncs started with peers. A view sync reconciles the member lists of two members. */
   viewSyncsTotal = 0
   /** View syncs that changed neither side, although their views differ. */
   viewSyncsFutileTotal = 0
@@ -113,7 +121,7 @@ export class Stats {
   discoveryFailuresTotal = 0
   /** Discovery rounds that named addresses but found no member, while this member was alone. */
   discoveryRoundsAloneTotal = 0
-  /** Warnings that were not logged, because the same was logged a short time before. */
+  /** Warnings that were suppressed, because the same one had been logged shortly before. */
   logLinesWithheldTotal = 0
 }
 
@@ -147,7 +155,10 @@ export interface Gauges {
   readonly refusedBy: number
   /** Partitions whose primary is this member, of 4,096. */
   readonly primaryPartitions: number
-  /** Partitions of this member with a key that has fewer copies than its `backups` ask for. At 0 the member may be stopped. Copies that do not fit into a backup's memory do not count. */
+  /**
+   * Partitions of this member in which a key has fewer replicas than its `backups` require. At 0, the member is safe to
+   * stop. Replicas that do not fit into a backup's memory are not counted.
+   */
   readonly partitionsWithoutBackup: number
   /** Partitions of this member whose records are still on their way from other members. */
   readonly partitionsSyncing: number
@@ -155,7 +166,7 @@ export interface Gauges {
   readonly partitionsToFetch: number
   /** 1 while this member does not trust its view after a stall, otherwise 0. */
   readonly viewUncertain: number
-  /** How late the event loop of this process has run in the last seconds, in milliseconds. */
+  /** The event loop delay of this process in the last seconds, in milliseconds. */
   readonly eventLoopDelayMs: number
   /** Bytes that the stored records take. */
   readonly memoryBytes: number
@@ -165,9 +176,15 @@ export interface Gauges {
   readonly diskBytes: number
   /** How far these files lag behind the memory, in milliseconds. */
   readonly diskLagMs: number
-  /** Age of the oldest change that another region may not have heard of, in milliseconds. 0 without the option `regions`. */
+  /**
+   * Age of the oldest change that another region may not have received, in milliseconds. 0 without the option
+   * `regions`.
+   */
   readonly regionLagMs: number
-  /** Age of the oldest change that a followed database may not have told yet, in milliseconds. 0 if none is followed. */
+  /**
+   * Age of the oldest change in a followed database that may not have reached the mesh, in milliseconds. 0 if none is
+   * followed.
+   */
   readonly originLagMs: number
   /** Partitions with changes that another region has not confirmed. */
   readonly regionPartitionsWaiting: number

@@ -1,9 +1,11 @@
 /**
- * Channels for tracers. Each one tells the begin and the end of one kind of work.
- *
- * - Nothing is built while nobody listens. So callers ask `isHeard` first.
- * - A context never has the value, only the name of the cache and the key.
- * - `start` comes in the async context of the caller.
+ * The channels that tracers subscribe to. Each reports the start and the end of one kind of work. Callers check `isHeard`
+ * first, so that no context is built while there is no subscriber.
+ */
+
+/**
+ * The message on a tracing channel. It names the cache and the key, but never contains the value. The `start` event is
+ * published in the async context of the caller.
  */
 export interface TraceContext {
   /** The name of the cache. Missing if the work is for all caches. */

@@ -20,27 +20,35 @@ type Source = keyof Reads
 
 /** One member in a `Sample`. */
 export interface MemberSample {
+  /** Its unique id in the mesh. */
   readonly id: string
+  /** Its name for people, such as `'web-1[4711]'`. */
   readonly name: string
+  /** The machine on which it runs. */
   readonly host: string
+  /** True for the member that serves the dashboard. */
   readonly isSelf: boolean
+  /** Its status, as in `mesh.members`. */
   readonly status: Member['status']
   /** 0 for a member that holds no keys. */
   readonly weight: number
-  /** True if it has missed several samples. Its metrics are older then. */
+  /** True if it has missed several samples, so that its metrics are outdated. */
   readonly isSilent: boolean
   /** Its share of the keys, from 0 to 1. */
   readonly share: number
+  /** Its reads since the previous sample, by the source of the answer. */
   readonly readsPerSecond: Reads
   /** Values it stores, backups included. */
   readonly records: number
+  /** The memory that these values take. */
   readonly memoryBytes: number
   /** Bytes of its files. 0 without the option `persist`. */
   readonly diskBytes: number
   /** How far its files lag behind its memory. */
   readonly diskLagMs: number
-  /** Values that it still fetches from other members, because the keys were shared out anew. */
+  /** Values that it still has to fetch from other members after a rebalancing. */
   readonly arriving: number
+  /** Whether it could exit now without losing a value. */
   readonly safeToStop: HealthCheck
 }
 
@@ -60,11 +68,13 @@ interface Lag {
 
 /** A snapshot of the whole mesh, as the dashboard shows it. */
 export interface Sample {
-  /** Comparable with `Date.now()`. */
+  /** When the sample was taken, comparable with `Date.now()`. */
   readonly at: number
+  /** The name of the mesh. */
   readonly mesh: string
+  /** One entry for each member. */
   readonly members: readonly MemberSample[]
-  /** Since the members started. */
+  /** The reads and the calls of the origin since the members started. */
   readonly total: {
     readonly reads: Reads
     readonly originCalls: number
@@ -72,19 +82,21 @@ export interface Sample {
     readonly originCallsFailed: number
     readonly originCallsSaved: number
   }
-  /** Since the sample before. All are 0 in the first one. */
+  /** The same as rates since the previous sample. All are 0 in the first one. */
   readonly perSecond: { readonly reads: Reads; readonly originCalls: number }
   /** The share of the reads since the sample before that a stored value answered. Null if there were no reads. */
   readonly hitRatio: number | null
   /** How long reads from other members took since the sample before. Null if there were none. */
   readonly remoteReads: { readonly p50Ms: number; readonly p99Ms: number } | null
+  /** The memory that the values of all members take. */
   readonly memoryBytes: number
+  /** The sum of the members' memory limits. */
   readonly memoryLimitBytes: number
   /** All caches that a member has declared or has records of. */
   readonly caches: readonly CacheSample[]
   /** The other regions, and how far they lag behind the changes here. */
   readonly regions: readonly Lag[]
-  /** The databases that tell the mesh of their changes, and how far it is behind them. */
+  /** The databases whose changes the mesh follows, and how far it lags behind them. */
   readonly origins: readonly Lag[]
   /** The keys that members read most from each other. */
   readonly hotKeys: readonly (Omit<HotKey, 'bytesPerSecond'> & { readonly member: string })[]

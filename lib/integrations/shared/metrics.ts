@@ -73,7 +73,7 @@ export const METRICS: readonly Metric[] = [
   ofMember(
     'evictionsTotal',
     'Values evicted to make room.',
-    'Rises steadily: memory is full, and values go before their time. `cachemesh_cache_evictions_total` names the cache. If it has no loader, raise `memory` or its `maxBytes`. Otherwise `cachemesh_reload_time_seconds_total` shows whether that pays.'
+    'Rises steadily: memory is full, and values are evicted before they expire. `cachemesh_cache_evictions_total` names the cache. If it has no loader, raise `memory` or its `maxBytes`. Otherwise `cachemesh_reload_time_seconds_total` shows whether that pays.'
   ),
   ofMember(
     'memoryBytes',
@@ -93,7 +93,7 @@ export const METRICS: readonly Metric[] = [
   ofMember(
     'loadsUnstoredTotal',
     'Loads for reads that the mesh did not answer.',
-    'Rises steadily: processes stop for long, and others ask the database for their keys. Give them more CPU.'
+    'Rises steadily: processes stall, so others query the database for their keys. Give them more CPU.'
   ),
   ofMember(
     'slowHolderWaitsTotal',
@@ -102,7 +102,7 @@ export const METRICS: readonly Metric[] = [
   ),
   ofMember(
     'fallbacksTotal',
-    'Failed or late calls whose caller went on without the mesh.',
+    'Failed or slow calls after which the caller continued without the mesh.',
     'Rises for more than a minute: rate limits may count for each process alone. `CACHEMESH_FALLBACK` in the logs says what is affected, and why.'
   ),
   {
@@ -126,16 +126,16 @@ export const METRICS: readonly Metric[] = [
   ofMember(
     'breakersOpen',
     'Caches whose circuit breaker is open.',
-    'Above 0: the loader has failed so often that nobody calls it for a moment. Repair the database. The rest follows.'
+    'Above 0: the loader has failed so often that calls to it are suspended. Repair the database, and the breaker closes by itself.'
   ),
   ofMember(
     'originLagMs',
-    'Age of the oldest change that a followed database may not have told yet.',
+    'Age of the oldest change in a followed database that may not have reached the mesh.',
     'Above 10: values may be older than their rows. `CACHEMESH_POSTGRES_LATE` in the logs says why.'
   ),
   ofMember(
     'regionLagMs',
-    'Age of the oldest change that another region may not have heard of.',
+    'Age of the oldest change that another region may not have received.',
     'Above 30: that region may answer with old values. `CACHEMESH_REGION_LATE` in the logs names it. Check the path to it.'
   ),
   ofMember(

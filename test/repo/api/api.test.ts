@@ -34,6 +34,11 @@ it('every function and method has a description and an example', () => {
   expect(incomplete.map(({ name }) => name)).toEqual([])
 })
 
+it('every option and property has a description', () => {
+  const rows = pages.flatMap(page => markdownOf(page, pages).split('\n'))
+  expect(rows.filter(row => row.endsWith('|  |'))).toEqual([])
+})
+
 it('the comments name only parameters and error codes that exist', () => {
   const unknown = functions.flatMap(({ name, overloads }) =>
     overloads.flatMap(overload => {

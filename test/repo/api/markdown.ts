@@ -129,9 +129,7 @@ function rowOf({ name, node, module, doc }: Declaration): string {
   const isOptional = 'optional' in node && node.optional
   const annotation =
     node.type === 'MethodDefinition' ? node.value.returnType : 'typeAnnotation' in node && node.typeAnnotation
-  const written = annotation
-    ? oneLine(module.text(annotation).replace(/^: ?|\/\*\*[\s\S]*?\*\/|readonly (?=\w+\??:)/g, ''))
-    : ''
+  const written = annotation ? typeInOneLine(module.text(annotation)) : ''
   const type = isOptional ? written.replace(/ \| undefined$/, '') : written
   const description = oneLine(doc.description.replaceAll('\n- ', '<br>- ').replace(/^- /, '\\- '))
   const cells = [
@@ -142,16 +140,23 @@ function rowOf({ name, node, module, doc }: Declaration): string {
   return `| ${cells.map(cell => cell.replaceAll('|', '\\|')).join(' | ')} |`
 }
 
+/** In the source, line breaks separate the fields of an object type, and a long union begins with a bar. */
+function typeInOneLine(annotation: string): string {
+  const bare = annotation.replace(/^:\s*\|?|\/\*\*[\s\S]*?\*\/|readonly (?=\w+\??:)/g, '')
+  return oneLine(bare.replace(/(?<=[^\s{])\n\s*(?=\w+\??:)/g, '; ')).trim()
+}
+
 /** Links to the exported types in a signature. Those of options are left out, because their fields are listed. */
 function typeLinks(signature: string, { module }: Declaration, pages: readonly Page[]): string[] {
   const names = [...new Set(signature.match(/\b[A-Z]\w+/g))].filter(name => !name.endsWith('Options'))
-  return names
+  const links = names
     .flatMap(name => module.find(name))
     .flatMap(type => {
       const page = pages.find(({ declarations }) => declarations.some(({ node }) => node === type.node))
       const anchor = headingOf(type).toLowerCase().replace(': ', '-')
       return page === undefined ? [] : `[\`${type.name}\`](${page.file}#${anchor})`
     })
+  return [...new Set(links)]
 }
 
 function withErrorLinks(text: string): string {
