@@ -12,6 +12,10 @@ export interface Case {
   readonly title: string
   /** The label for the ratios: the figure of the first row, divided by that of each other row. */
   readonly compared: string
+  /** If a row has this contender, the ratios are instead the figure of each other row, divided by that of this one. */
+  readonly baseline?: string
+  /** The number of decimals by label. Other figures have three digits. */
+  readonly decimals?: Readonly<Record<string, number>>
   readonly rows: readonly Row[]
 }
 
@@ -20,6 +24,13 @@ export interface SectionReport {
   readonly about: string
   readonly cases: Case[]
   readonly notes: string[]
+}
+
+/** The last column of a table: how each row compares with the reference row. */
+interface Comparison {
+  readonly heading: string
+  readonly reference: Row | undefined
+  readonly ratioFor: (row: Row) => number
 }
 
 export function printLine(line = ''): void {
@@ -32,18 +43,16 @@ export function machineLine(): string {
   return `Node ${process.version}, ${availableParallelism()} cores, ${cpu}; load before: ${loadavg()[0]?.toFixed(2)}`
 }
 
-export function tableOf({ title, compared, rows }: Case): string {
+export function tableOf(benchCase: Case): string {
+  const { title, decimals, rows } = benchCase
   const labels = [...new Set(rows.flatMap(row => Object.keys(row.figures)))]
-  const [first] = rows
-  const compareTo = first?.figures[compared]
-  const lines = rows.map(({ contender, figures }) => [
-    contender,
-    ...labels.map(label => (figures[label] === undefined ? '' : short(median(figures[label])))),
-    contender === first?.contender || compareTo === undefined || figures[compared] === undefined
-      ? ''
-      : `${short(ratioOf(compareTo, figures[compared]))} ×`
+  const { heading, reference, ratioFor } = comparisonOf(benchCase)
+  const lines = rows.map(row => [
+    row.contender,
+    ...labels.map(label => short(median(row.figures[label] ?? []), decimals?.[label])),
+    row === reference || Number.isNaN(ratioFor(row)) ? '' : `${short(ratioFor(row))} ×`
   ])
-  return `${title}\n${aligned([['', ...labels, `${first?.contender ?? ''} ÷ this, ${compared}`], ...lines])}`
+  return `${title}\n${aligned([['', ...labels, heading], ...lines])}`
 }
 
 /** Returns medians, ratios and every round as JSON. */
@@ -52,23 +61,48 @@ export function jsonOf(reports: readonly SectionReport[], about: object): string
     section,
     about: description,
     notes,
-    cases: cases.map(({ title, compared, rows }) => ({
-      title,
-      compared,
-      rows: rows.map(({ contender, figures }) => ({
-        contender,
-        medians: Object.fromEntries(Object.entries(figures).map(([label, values]) => [label, median(values)])),
-        ratio: ratioOf(rows[0]?.figures[compared] ?? [], figures[compared] ?? []),
-        rounds: figures
-      }))
-    }))
+    cases: cases.map(caseAsJson)
   }))
   return `${JSON.stringify({ ...about, sections }, null, 2)}\n`
 }
 
-/** Rounds to three digits. One run is not exact enough for more. */
-function short(value: number): string {
+function caseAsJson(benchCase: Case): object {
+  const { title, compared, rows } = benchCase
+  const { ratioFor } = comparisonOf(benchCase)
+  return {
+    title,
+    compared,
+    rows: rows.map(row => ({
+      contender: row.contender,
+      medians: Object.fromEntries(Object.entries(row.figures).map(([label, values]) => [label, median(values)])),
+      ratio: ratioFor(row),
+      rounds: row.figures
+    }))
+  }
+}
+
+function comparisonOf({ compared, baseline, rows }: Case): Comparison {
+  const roundsOf = (row: Row | undefined) => row?.figures[compared] ?? []
+  const baselineRow = rows.find(row => row.contender === baseline)
+  if (baselineRow !== undefined)
+    return {
+      heading: `this ÷ ${baseline}, ${compared}`,
+      reference: baselineRow,
+      ratioFor: row => ratioOf(roundsOf(row), roundsOf(baselineRow))
+    }
+  const [first] = rows
+  return {
+    heading: `${first?.contender ?? ''} ÷ this, ${compared}`,
+    reference: first,
+    ratioFor: row => ratioOf(roundsOf(first), roundsOf(row))
+  }
+}
+
+/** Rounds to three digits by default. One run is not exact enough for more. */
+function short(value: number, decimals?: number): string {
   if (!Number.isFinite(value)) return ''
+  if (decimals !== undefined)
+    return value.toLocaleString('en', { minimumFractionDigits: decimals, maximumFractionDigits: decimals })
   if (value === 0 || Math.abs(value) >= 100) return Math.round(value).toLocaleString('en')
   return value.toPrecision(3)
 }
