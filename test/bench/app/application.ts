@@ -4,51 +4,62 @@ import type { Processes, Program } from '../processes.ts'
 import { infoOf, type RedisServer, startRedis } from '../redis-server.ts'
 import { type CacheName, needsRedis } from './caches.ts'
 import { Database } from './database.ts'
-import { type Measurement, sumOf } from './figures.ts'
+import { type Measurement, summaryOf, sumOf } from './figures.ts'
 import type { Log } from './log.ts'
 import type { AppOptions, Phase } from './options.ts'
+import { StalenessChecker } from './staleness.ts'
 import type { Counters, Order, WorkerPlan } from './worker.ts'
 
 const ANSWER_MS_MAX = 300_000
+/** V8's memory reducer shrinks the heap of a process that waits for its turn. Under constant load it does not run. */
+const NODE_FLAGS = ['--expose-gc', '--no-memory-reducer']
 
 export class Application {
+  /** The error of each failed request, in measured and unmeasured runs. */
+  readonly errors: string[] = []
   readonly #workers: readonly Program<unknown>[]
   readonly #redis: RedisServer | undefined
+  readonly #staleness: StalenessChecker
 
-  private constructor(workers: readonly Program<unknown>[], redis: RedisServer | undefined) {
+  private constructor(workers: readonly Program<unknown>[], redis: RedisServer | undefined, keys: number) {
     this.#workers = workers
     this.#redis = redis
+    this.#staleness = new StalenessChecker(keys)
   }
 
   /** Resolves when the cache is warm, as in an application that has run for a while: each process has read each key. */
   static async start(processes: Processes, cache: CacheName, options: AppOptions): Promise<Application> {
     const { members, callers, mix } = options
-    const databasePath = join(processes.directory, 'database')
+    const databasePath = join(processes.directory, `${cache}.database`)
     Database.create(databasePath, mix.keys)
     const redis = needsRedis(cache) ? await startRedis(processes) : undefined
     const plan = { cache, members, callers, ...mix, databasePath, redisPath: redis?.path ?? '' }
     const workers = Array.from({ length: members }, (_, index) =>
-      processes.program('app/worker', { ...plan, index } satisfies WorkerPlan, ['--expose-gc'], ANSWER_MS_MAX)
+      processes.program('app/worker', { ...plan, index } satisfies WorkerPlan, NODE_FLAGS, ANSWER_MS_MAX)
     )
-    const application = new Application(await Promise.all(workers), redis)
+    const application = new Application(await Promise.all(workers), redis, mix.keys)
     await application.#askAll({ do: 'fill' })
     await application.#askAll({ do: 'readAll' })
     return application
   }
 
+  /** The counters are read before and after the run, so CPU time spent while waiting for a turn does not count. */
   async run(phase: Phase, ms: number): Promise<Measurement> {
     const before = await this.#counters()
     const beganMs = performance.now()
     await this.#askAll({ do: 'run', phase, ms })
     const tookMs = performance.now() - beganMs
     const after = await this.#counters()
+    // Sending a log blocks its process, so that waits until all have finished.
+    const logs = await this.#askAll<Log>({ do: 'takeLog' })
+    for (const error of logs.flatMap(log => log.errors)) this.errors.push(error)
     return {
+      ...summaryOf(logs),
       tookMs,
       cpuUs: after.cpuUs - before.cpuUs,
       readsInProcess: after.readsInProcess - before.readsInProcess,
       queries: after.queries - before.queries,
-      // Sending a log blocks its process, so that waits until all have finished.
-      logs: await this.#askAll<Log>({ do: 'takeLog' })
+      staleReads: this.#staleness.countStaleReads(logs)
     }
   }
 

@@ -1,4 +1,5 @@
 /** The options of `npm run bench -- app`. */
+import { totalmem } from 'node:os'
 import { commandLine, namesOption, numberOption, refuse } from '../../support/command-line.ts'
 import { isInstalled } from '../processes.ts'
 import { CACHE_NAMES, type CacheName, needsRedis } from './caches.ts'
@@ -30,9 +31,13 @@ export interface AppOptions {
   readonly members: number
   readonly callers: number
   readonly mix: Mix
-  readonly warmUp: Phase
+  /** For each contender and each kind of write. */
   readonly warmUpMs: number
+  /** The warm-up writes at least as often as the mix does. With rare writes, their code would take minutes to compile. */
+  readonly warmUpWriteShareMin: number
   readonly phases: readonly Phase[]
+  readonly rounds: number
+  /** The measured time of each contender in each round. */
   readonly measureMs: number
   readonly json: string | undefined
 }
@@ -42,6 +47,8 @@ const MIXES = {
   session: { keys: 5_000, skew: 0.3, serialReads: 1, batchReads: 0, writes: '0.3' }
 }
 const PHASES = 'max,max:writes=0.003,300,300:render=5,max:write=delete'
+/** The RSS of one process, as an average of the contenders. */
+const PROCESS_BYTES = { empty: 100e6, perKey: 3_500 }
 
 const USAGE = `Usage: npm run bench -- app [options]
   --only NAME[,NAME]  ${CACHE_NAMES.join(', ')} (all)
@@ -54,8 +61,9 @@ const USAGE = `Usage: npm run bench -- app [options]
   --write CALL        how a change reaches the cache: set or delete (set)
   --render MS         how long each request blocks its process (0)
   --callers N         requests under way in each process at max (16)
-  --warm SECONDS      at max before the first phase, while V8 compiles the code (7)
-  --seconds N         of each measurement (3)
+  --warm SECONDS      of full load for each contender and each kind of write, while V8 compiles the code (20)
+  --rounds N          turns of each contender in each phase (5)
+  --seconds N         measured in each turn (2)
   --json FILE         also write the figures to this file`
 
 /** The options that a phase can set for itself, not yet checked. */
@@ -74,8 +82,9 @@ export function appOptions(): AppOptions {
       write: { ...text, default: 'set' },
       render: { ...text, default: '0' },
       callers: { ...text, default: '16' },
-      warm: { ...text, default: '7' },
-      seconds: { ...text, default: '3' },
+      warm: { ...text, default: '20' },
+      rounds: { ...text, default: '5' },
+      seconds: { ...text, default: '2' },
       json: text
     },
     USAGE
@@ -83,17 +92,30 @@ export function appOptions(): AppOptions {
   const { writes, keys, ...reads } = MIXES[oneOf('mix', given.mix, ['shop', 'session'])]
   const mix = { ...reads, keys: count('keys', given.keys ?? `${keys}`, 1_000_000) }
   const settings = { writes: given.writes ?? writes, write: given.write, render: given.render }
-  return {
+  const options = {
     members: count('members', given.members, 64),
     callers: count('callers', given.callers, 1_000),
     mix,
-    warmUp: phaseOf('max:render=0', settings, mix),
-    warmUpMs: 1_000 * numberOption('warm', given.warm, { min: 0, max: 120 }, USAGE),
+    warmUpMs: 1_000 * numberOption('warm', given.warm, { min: 0, max: 300 }, USAGE),
+    warmUpWriteShareMin: Number(writes),
     phases: given.phases.split(',').map(each => phaseOf(each, settings, mix)),
+    rounds: count('rounds', given.rounds, 100),
     measureMs: 1_000 * numberOption('seconds', given.seconds, { min: 0.1, max: 60 }, USAGE),
     caches: cachesOf(given.only),
     json: given.json
   }
+  checkMemory(options)
+  return options
+}
+
+/** All contenders are up at once. */
+function checkMemory({ caches, members, mix }: AppOptions): void {
+  const neededBytes = caches.length * members * (PROCESS_BYTES.empty + mix.keys * PROCESS_BYTES.perKey)
+  if (neededBytes <= totalmem()) return
+  refuse(
+    `Expected the contenders to fit into this machine's ${(totalmem() / 1e9).toFixed(1)} GB of memory, but they need ` +
+      `about ${(neededBytes / 1e9).toFixed(1)} GB. Choose fewer with --only, or lower --members or --keys.`
+  )
 }
 
 function cachesOf(only: string | undefined): readonly CacheName[] {
