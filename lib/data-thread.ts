@@ -24,15 +24,17 @@ answer({
   },
   join: async () => {
     await startMember(member)
-    tellEvery(
-      HEALTH_EVERY_MS,
-      (): ThreadMessage => ({ health: member.health(), held: member.modules.partitions.held() })
-    )
+    tellEvery(HEALTH_EVERY_MS, report)
     return member.health()
   },
   ready: options => member.ready(options),
   leave: time => member.leaveWithin(time)
 } satisfies ThreadAnswers)
+
+function report(): ThreadMessage {
+  const { partitions, store } = member.modules
+  return { health: member.health(), held: partitions.held(), storeBytes: store.bytes }
+}
 
 /** Only these fields can go to another thread in any case. */
 function tellLine(

@@ -16,6 +16,9 @@
  *     word 14       position of the cell
  *     word 15       length of the value and of the key
  *
+ * Near copies have a table of their own (`cache/near-cache/copy-table.ts`). They are in no log, so words 4 to 7 of their
+ * rows hold the fields of `NEAR_COPY` instead.
+ *
  * A row is one CPU cache line. So hash, links, times and position cost one cache miss together. In
  * columns they would cost one each.
  *
@@ -27,7 +30,7 @@
  *
  * Another field needs a wider row: change `ROW_WORDS` and add a name below.
  *
- * A record keeps its id until it is removed or moved. Code outside this folder must not hold an id across a call.
+ * A record keeps its id until it is removed or moved. The user of a table must not hold an id across such a call.
  */
 const ROW_WORDS = 16
 const ROW_BYTES = ROW_WORDS * 4
@@ -54,8 +57,20 @@ export const CACHE = 13
 export const CELL = 14
 export const LENGTHS = 15
 
-/** The lower 16 bits of `FLAGS` are the partition. Bits 30 and 31 are free. */
-export const PARTITION_MASK = 0xffff
+export const NEAR_COPY = {
+  /** The time until which the copy may answer reads, a double. */
+  usableUntil: 4,
+  /** The number of its read lease. */
+  lease: 6,
+  /** How many range and tag tombstones it has been compared with. */
+  tombstonesChecked: 7
+} as const
+
+/** The lower 12 bits of `FLAGS` are the partition. Bits 30 and 31 are free. */
+export const PARTITION_MASK = PARTITIONS_MAX - 1
+/** The next four bits are the number of changes that a near copy may still take without being read. */
+export const NEAR_CREDIT_SHIFT = 12
+export const NEAR_CREDIT_MASK = 15 << NEAR_CREDIT_SHIFT
 
 export const FLAG = {
   inUse: 1 << 16,

@@ -28,9 +28,6 @@ import { RowTarget } from './scan.ts'
 const DEAD_SHARE_MIN = 1 / 16
 /** Each row is seen within two laps. So a lap may take this part of the lifetime of a tombstone. */
 const LAP_SHARE_MAX = 1 / 4
-/** The table may have so many more rows than records. */
-const SPARE_ROWS_SHARE = 1 / 8
-const SPARE_ROWS_MIN = 2_048
 
 type Remover = Pick<Evictor, 'listener' | 'drop' | 'canInvalidate' | 'invalidate' | 'expire'>
 
@@ -141,7 +138,6 @@ export class Sweep {
     if (rows.end === 0) this.#lapsLeft = 0
     let [expired, covered, reordered] = [0, 0, 0]
     const count = Math.min(countMax, rows.end)
-    const lastKeptRow = records.size * (1 + SPARE_ROWS_SHARE) + SPARE_ROWS_MIN
     for (let left = count; left > 0; left--) {
       if (++this.#row >= rows.end) {
         this.#row = 0
@@ -160,7 +156,7 @@ export class Sweep {
         this.#drop(this.#row, range)
         covered++
       } else if (this.#index.reorder(this.#row)) reordered++
-      else if (this.#row > lastKeptRow) this.#index.move(this.#row)
+      else if (records.isInHighRow(this.#row)) this.#index.move(this.#row)
     }
     this.#hurriedRowsLeft = Math.max(0, this.#hurriedRowsLeft - countMax)
     // A step that has seen all rows leaves no work for the next one.

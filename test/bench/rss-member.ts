@@ -6,7 +6,6 @@ import { product } from './workload.ts'
 
 export interface MemberPlan {
   readonly memoryBytes: number
-  readonly nearMemoryBytes: number
   readonly thread: boolean
   readonly members: number
 }
@@ -47,8 +46,8 @@ const KINDS = {
       : Array.from({ length: Math.round(bytes / PRODUCT_BYTES) }, (_, i) => product(i, bytes))
 }
 
-const { memoryBytes, nearMemoryBytes, thread, members } = JSON.parse(process.argv[2] as string) as MemberPlan
-const mesh = await createMesh({ name: 'rss', memory: memoryBytes, nearMemory: nearMemoryBytes, thread, log: false })
+const { memoryBytes, thread, members } = JSON.parse(process.argv[2] as string) as MemberPlan
+const mesh = await createMesh({ name: 'rss', memory: memoryBytes, thread, log: false })
 const cache = mesh.cache('values', { ttl: '1h' })
 let keys = 0
 let failedCalls = 0

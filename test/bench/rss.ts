@@ -6,13 +6,12 @@
  * because a change of sizes is what fragments its memory.
  *
  *   --memory MB     the option `memory` (150)
- *   --near MB       the option `nearMemory` (its default)
  *   --thread        with `thread: true`
  *   --only NAMES    some of the phases
  *   --rate MB       written each second by both processes together, at most (30)
  *   --minutes N     repeats the phases for so long (once)
  */
-import { defaultNearMemoryBytes, processBytes } from '../../lib/api/process-size.ts'
+import { processBytes } from '../../lib/api/process-size.ts'
 import { commandLine, namesOption, numberOption } from '../support/command-line.ts'
 import { Processes } from './processes.ts'
 import type { MemberPlan, Order, Phase, Usage } from './rss-member.ts'
@@ -35,12 +34,11 @@ const PHASES = {
 } as const satisfies Record<string, Phase>
 
 const NAMES = Object.keys(PHASES) as (keyof typeof PHASES)[]
-const USAGE = `Known are --memory MB, --near MB, --thread, --only NAME[,NAME] (${NAMES.join(', ')}), --rate MB and --minutes N.`
+const USAGE = `Known are --memory MB, --thread, --only NAME[,NAME] (${NAMES.join(', ')}), --rate MB and --minutes N.`
 
 const given = commandLine(
   {
     memory: { type: 'string', default: '150' },
-    near: { type: 'string' },
     thread: { type: 'boolean', default: false },
     only: { type: 'string' },
     rate: { type: 'string', default: '30' },
@@ -50,14 +48,13 @@ const given = commandLine(
 )
 const bytesOption = (name: string, text: string): number => numberOption(name, text, { min: 1, max: 8_192 }, USAGE) * MB
 const memoryBytes = bytesOption('memory', given.memory)
-const nearMemoryBytes = given.near === undefined ? defaultNearMemoryBytes(memoryBytes) : bytesOption('near', given.near)
 const bytesPerSecond = bytesOption('rate', given.rate) / PROCESSES
 const minutes = numberOption('minutes', given.minutes, { min: 0, max: 1_440 }, USAGE)
 const names = namesOption('only', given.only, NAMES, USAGE)
 
 const { thread } = given
-const plan: MemberPlan = { memoryBytes, nearMemoryBytes, thread, members: thread ? 2 * PROCESSES : PROCESSES }
-const allowedBytes = processBytes({ ...plan, weight: 1 }) + YOUNG_GENERATION_BYTES
+const plan: MemberPlan = { memoryBytes, thread, members: thread ? 2 * PROCESSES : PROCESSES }
+const allowedBytes = processBytes(plan) + YOUNG_GENERATION_BYTES
 const mb = (bytes: number): string => `${Math.round(bytes / MB)} MB`
 const print = (line: string): boolean => process.stdout.write(`${line}\n`)
 
@@ -82,6 +79,6 @@ for (let done = 0; done < names.length || performance.now() - beganMs < minutes 
   peakBytes = await run(names[done % names.length] as (typeof names)[number])
 await processes.endAll()
 
-const options = `memory ${mb(memoryBytes)}, nearMemory ${mb(nearMemoryBytes)}${thread ? ', thread' : ''}`
+const options = `memory ${mb(memoryBytes)}${thread ? ', thread' : ''}`
 print(`${options}: the highest RSS was ${mb(peakBytes)}, and the formula allows ${mb(allowedBytes)}`)
 process.exitCode = peakBytes <= allowedBytes ? 0 : 1

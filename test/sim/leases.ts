@@ -4,18 +4,20 @@
  *
  * - None. No read is stale, no call fails, no write waits for a lease, and near copies answer many reads.
  * - A member without keys fails. The same holds, also for its own reads. If it is frozen, writes wait for one lease, once.
+ * - The lanes to a member without keys are full, so it gets no invalidations. No read is stale, but writes wait or fail.
  * - Keys move, or a member with keys fails. A read may lag by one lease. No read with a loader fails, and a frozen primary
  *   causes no load of a key that has a backup.
  */
 import type { Random } from '../../lib/base/ports/runtime.ts'
 import { type Cluster, cluster, type MemberOptions } from '../../lib/testing.ts'
+import { refuseInvalidations } from '../support/full-lane.ts'
 import { mesh, times } from '../support/scenario.ts'
 import { LEASE_MS, Violation } from './checkers/checker.ts'
 import { type CallKnobs, CHANGES, type EndedCall, LeaseCalls } from './lease-calls.ts'
 import { type History, played, type Run } from './run.ts'
 
 /** `suspend`: the machine sleeps, so only the wall clock shows the pause. */
-const HOLDER_FAULTS = ['freeze holder', 'suspend holder', 'crash holder', 'deploy holder'] as const
+const HOLDER_FAULTS = ['freeze holder', 'suspend holder', 'crash holder', 'deploy holder', 'full lanes'] as const
 const PRIMARY_FAULTS = ['freeze primary', 'crash primary', 'deploy primary', 'lose link'] as const
 type Fault = 'none' | (typeof HOLDER_FAULTS)[number] | (typeof PRIMARY_FAULTS)[number]
 
@@ -32,7 +34,7 @@ const NEAR_SHARE_MIN = 0.25
 
 export interface LeaseKnobs extends CallKnobs {
   readonly fault: Fault
-  /** How long a member is frozen. After 3 s, the others declare it dead. */
+  /** How long a member is frozen, or its lanes are full. After 3 s, the others declare it dead. */
   readonly frozenMs: number
   readonly dataMembers: number
   /** Members of weight 0. */
@@ -46,7 +48,7 @@ export interface LeaseKnobs extends CallKnobs {
   readonly turnMs: number
   /** The share of broadcasts that are lost. */
   readonly lostGossip: number
-  /** `nearMemory` has room for about eight copies, and the table of holders for as many keys. */
+  /** A member without keys has room for about eight copies, and each table of holders for as many keys. */
   readonly tinyMemory: boolean
   /** Once, nobody calls for about one lease. */
   readonly lull: boolean
@@ -59,9 +61,10 @@ export function runLeases(seed: number, { knobs = {} }: { readonly knobs?: Parti
 function chooseKnobs(random: Random, given: Partial<LeaseKnobs>): LeaseKnobs {
   const pick = <const T>(list: readonly T[]): T => list[random.integer(list.length)] as T
   const half = (): boolean => pick([true, false])
-  const { fault, threads } = {
+  const { fault, threads, tinyMemory } = {
     fault: pick<Fault>(['none', 'none', pick(HOLDER_FAULTS), pick(PRIMARY_FAULTS)]),
     threads: pick([true, false, false]),
+    tinyMemory: pick([true, false, false, false]),
     ...given
   }
   // A backup takes over with what it has. So it must have each change, and a soft clear does not wait for it.
@@ -78,14 +81,14 @@ function chooseKnobs(random: Random, given: Partial<LeaseKnobs>): LeaseKnobs {
     changes,
     changeShare: pick([0.05, 0.1, 0.2]),
     soft: half() && !needsBackups,
-    large: pick([true, false, false]),
+    large: pick([true, false]) && !tinyMemory,
     versions: pick([true, false, false]),
     values: pick(['copy', 'frozen']),
     backupAcks: pick([0, 0, 1]) || needsBackups ? 1 : 0,
     delayMsMax: pick([1, 4, 12]),
     turnMs: pick([0, 0, 3, 15]),
     lostGossip: pick([0, 0.3, 1]),
-    tinyMemory: pick([true, false, false, false]),
+    tinyMemory,
     lull: half(),
     ...given
   }
@@ -114,7 +117,7 @@ class LeaseHistory implements History {
     this.#victim = isOfHolder(fault) ? dataMembers : this.#random.integer(dataMembers)
     const options = (index: number): MemberOptions => ({
       weight: index < dataMembers ? 1 : 0,
-      ...(tinyMemory && { nearMemory: '5kb' })
+      ...(tinyMemory && { memory: index < dataMembers ? '20kb' : '2kb' })
     })
     const faults = { delayMsMax, gossipLoss: lostGossip, gossipDuplication: 0.1, bytesPerSecond: 20_000_000 }
     this.#t = cluster(this.#members.length, { seed, options, faults, newIds: true })
@@ -181,6 +184,7 @@ class LeaseHistory implements History {
     if (mayLag) this.#calls.fresh.faultBegan()
     this.#faultBeganMs = this.#t.now
     if (fault === 'lose link') this.#loseLink()
+    else if (fault === 'full lanes') await this.#fillLanes()
     else if (fault.startsWith('crash')) this.#crash()
     else if (fault.startsWith('deploy')) await this.#deploy()
     else await this.#freeze(fault === 'suspend holder')
@@ -194,6 +198,13 @@ class LeaseHistory implements History {
   #loseLink(): void {
     const others = this.#members.filter(index => index !== this.#victim)
     this.#t.disconnect(this.#victim, others[this.#random.integer(others.length)] as number)
+  }
+
+  async #fillLanes(): Promise<void> {
+    const { dataMembers, frozenMs } = this.#knobs
+    const ends = times(dataMembers, primary => refuseInvalidations(this.#t, primary, this.#victim))
+    await this.#callFor(frozenMs)
+    for (const end of ends) end()
   }
 
   #crash(): void {
@@ -241,7 +252,7 @@ class LeaseHistory implements History {
     const endedMs = this.#t.now
     const isAfterFault = endedMs >= this.#faultBeganMs
     if (isAfterFault && member === this.#victim && beganMs <= this.#faultEndedMs) return
-    const mayFail = isAfterFault && !isOfHolder(fault)
+    const mayFail = isAfterFault && (!isOfHolder(fault) || (fault === 'full lanes' && kind !== 'read'))
     if (error !== undefined && (!mayFail || (kind === 'read' && cache === 'loaded')))
       throw new Violation('no call fails', `${what}, begun at ${beganMs}, got ${error.message}`)
     if (kind !== 'write' || (mayFail && fault !== 'deploy primary')) return

@@ -57,6 +57,8 @@ export type ThreadAnswers = {
 export interface ThreadMessage {
   readonly health?: Health
   readonly held?: Rebalanced
+  /** The near copies of the application may use the rest of `memory`. */
+  readonly storeBytes?: number
   readonly line?: { readonly level: 'warn' | 'error'; readonly fields: object; readonly message: string }
 }
 
@@ -103,10 +105,11 @@ export class ThreadedMember extends LocalMember {
     })
   }
 
-  hear({ health = this.#threadHealth, held = this.#threadHeld, line }: ThreadMessage): void {
+  hear({ health = this.#threadHealth, held = this.#threadHeld, storeBytes, line }: ThreadMessage): void {
     this.#silentChecks = 0
     this.#threadHealth = health
     this.#threadHeld = held
+    if (storeBytes !== undefined) this.modules.memoryBudget.setThreadStoreBytes(storeBytes)
     if (line !== undefined) this.modules.log[line.level](line.fields, line.message)
   }
 

@@ -145,7 +145,8 @@ describe('values', () => {
 
   describe.each([
     ['maxBytes of the cache', { maxBytes: '8kb' }, {}],
-    ['memory of the member', {}, { memory: '8kb' }]
+    // The store gets seven eighths of it.
+    ['memory of the member', {}, { memory: '9362b' }]
   ] as const)('over the %s', (_, options, memberOptions) => {
     const startSmall = () =>
       formed(2, {

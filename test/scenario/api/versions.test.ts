@@ -279,7 +279,7 @@ describe('with two versions of a cache with a writer', () => {
 })
 
 it.each([1, 2])('with %i data members, old versions give their memory to the present one', async dataMembers => {
-  const options = (index: number) => ({ tombstoneTtl: '10s', memory: '500kb', weight: index === 1 ? 0 : 1 }) as const
+  const options = (index: number) => ({ tombstoneTtl: '10s', memory: '570kb', weight: index === 1 ? 0 : 1 }) as const
   const t = await formed(dataMembers + 1, { seed: 890, options })
   const entries = times(100, i => [`k${i}`, 'x'.repeat(3_000)] as const)
   for (const version of [1, 2, 3, 4]) {

@@ -19,7 +19,7 @@ it('counts each read of a caller once, by the source of its answer', async () =>
   expect(READ_SOURCES.reduce((sum, source) => sum + reads[source], 0)).toBe(3 * KEYS.length + 10 + KEYS.length + 1)
   expect(reads).toMatchObject({ load: KEYS.length + 10, miss: 1, failed: 0 })
   expect(reads.local).toBeGreaterThan(0)
-  expect(reads.primary).toBeGreaterThan(0)
+  expect(reads.near).toBeGreaterThan(0)
   expect(hitRatio).toBeCloseTo(1 - (KEYS.length + 11) / (4 * KEYS.length + 11))
 })
 

@@ -8,12 +8,13 @@ it('each read is counted once, by the source of its answer', async () => {
   const keys = [0, 1, 2].map(primary => keyOf(t, primary))
   const cache = mesh(t, 1).cache('products')
   for (let round = 0; round < 4; round++) for (const key of keys) await t.until(cache.get(key))
+  await t.until(cache.get(keys[2] as string, { from: 'primary' }))
   await t.until(cache.get('absent', { load: false }))
   await t.until(Promise.all(times(5, () => cache.get(keys[0] as string))))
   expect(mesh(t, 1).stats()).toMatchObject({
     readsLocalTotal: 3,
-    readsPrimaryTotal: 2,
-    readsNearTotal: 9,
+    readsPrimaryTotal: 1,
+    readsNearTotal: 11,
     readsMissTotal: 1,
     readsLoadTotal: 3
   })

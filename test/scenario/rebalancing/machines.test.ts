@@ -61,7 +61,7 @@ describe('the members of one machine', () => {
   /** Eight members on two machines. The values and their backups would just fit into one of them. */
   async function filled(seed: number): Promise<Cluster> {
     const options = (index: number) =>
-      ({ host: index < 4 ? 'left' : 'right', memory: '4mb', transferRate: '512kb' }) as const
+      ({ host: index < 4 ? 'left' : 'right', memory: '4680kb', transferRate: '512kb' }) as const
     const t = await withProducts(8, seed, {}, { options })
     await t.until(products(t, 0).setMany(times(COUNT, i => [`key-${i}`, new Uint8Array(4_000)])))
     await t.run('10s')

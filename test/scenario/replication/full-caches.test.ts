@@ -33,7 +33,7 @@ it.each([1, 2, 3])(
 it('a backup gets the partitions that it has given up when it has free memory again, although nobody writes to them', async () => {
   const t = await formed(2, {
     seed: 1,
-    options: index => ({ memory: index === 0 ? '64kb' : '256kb' }),
+    options: index => ({ memory: index === 0 ? '73kb' : '292kb' }),
     start: member => {
       member.cache('carts', { ttl: '1d' })
       member.cache('pages', { ttl: '2s' })
@@ -92,7 +92,7 @@ it.each([2, 4])(
 it('a backup that stays full gets these partitions too, in place of its own values', async () => {
   const t = await formed(2, {
     seed: 2,
-    options: index => ({ memory: index === 0 ? '64kb' : '256kb' }),
+    options: index => ({ memory: index === 0 ? '73kb' : '292kb' }),
     start: member => ['carts', 'pages'].map(name => member.cache(name, { ttl: '1d' }))
   })
   const write = async (cache: string, primary: number, count: number): Promise<string[]> => {
@@ -184,7 +184,7 @@ it.each([1, 2, 3])(
   async seed => {
     const t = await formed(2, {
       seed,
-      options: index => ({ memory: index === 0 ? '64kb' : '256kb' }),
+      options: index => ({ memory: index === 0 ? '73kb' : '292kb' }),
       start: member => ['carts', 'pages'].map(name => member.cache(name, { ttl: '1d', backupAcks: 0 }))
     })
     const [carts, pages] = [mesh(t, 1).cache('carts'), mesh(t, 0).cache('pages')]

@@ -32,7 +32,7 @@ describe('meshSettings', () => {
     expect(settings).toMatchObject({ name: 'shop', secrets: [], listen: '127.0.0.1:0', weight: 1, zone: '' })
     expect(settings).toMatchObject({ host: 'machine', timeoutMs: 2_000, minMembers: 1, tombstoneTtlMs: 3_600_000 })
     expect(settings.transferBytesPerSecond).toBe(32 * 1024 ** 2)
-    expect(settings.memoryBytes).toBe(Math.floor(1024 ** 3 * 0.15))
+    expect(settings.memoryBytes).toBe(Math.floor(1024 ** 3 * 0.2))
     expect(settings.sources.map(({ name }) => name)).toEqual(['local'])
     expect(Object.isFrozen(settings)).toBe(true)
     expect(mesh({ name: 'shop' }, { memoryBytes: 1e12 }).memoryBytes).toBe(256 * 1024 ** 2)

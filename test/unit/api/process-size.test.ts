@@ -7,15 +7,14 @@ import { createMesh } from '../../../lib/create.ts'
 const MB = 1024 ** 2
 
 describe('the size of a process', () => {
-  const settings = { memoryBytes: 600 * MB, nearMemoryBytes: 128 * MB, weight: 1, thread: false }
+  const settings = { memoryBytes: 600 * MB, thread: false }
 
   it('is that of the example in the sizing guide', () => {
-    expect(processBytes(settings) / MB).toBe(1_912)
+    expect(processBytes(settings) / MB).toBe(1_400)
   })
 
-  it('has a second heap with `thread`, and no store with weight 0', () => {
-    expect(processBytes({ ...settings, thread: true }) / MB).toBe(2_012)
-    expect(processBytes({ ...settings, weight: 0 }) / MB).toBe(712)
+  it('has a second heap with `thread`', () => {
+    expect(processBytes({ ...settings, thread: true }) / MB).toBe(1_500)
   })
 })
 
@@ -35,7 +34,7 @@ describe('a member in a container of 512 MB', () => {
 
   it('warns at its start if it may outgrow the container, although `memory` alone would fit', async () => {
     expect(await warningsAtStart({ memory: '300mb' })).toEqual([
-      [{ code: 'CACHEMESH_MEMORY_LIMIT' }, expect.stringMatching(/may grow to 1200 MB .* has only 512 MB/)]
+      [{ code: 'CACHEMESH_MEMORY_LIMIT' }, expect.stringMatching(/may grow to 800 MB .* has only 512 MB/)]
     ])
   })
 })
