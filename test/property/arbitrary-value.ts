@@ -36,11 +36,31 @@ const scalar = fc.oneof(
   bytes
 )
 
+/** Most are names of records. Some mean something to JavaScript, to msgpackr, or to the code that it compiles. */
+const name = fc.constantFrom(
+  ...['id', 'name', 'price', '$ref', '@type', 'content-type', '_', 'r', 'class', '__keys__'],
+  ...['constructor', 'toJSON', 'hasOwnProperty', 'length', 'prototype', '0', '', 'a,b', 'a;b', '"]:r()}//\n']
+)
+
+/** Like the rows of an application: records with the types of JSON and Dates. */
+export const row: fc.Arbitrary<unknown> = fc.letrec<{ row: unknown; part: unknown }>(tie => ({
+  row: fc.dictionary(name, tie('part'), { noNullPrototype: true, maxKeys: 4 }),
+  part: fc.oneof(
+    { depthSize: 'small', maxDepth: 3 },
+    fc.oneof(fc.constantFrom(null, true), fc.integer({ min: -200, max: 200 }), fc.double(), fc.string()),
+    fc.date({ noInvalidDate: true }),
+    tie('row'),
+    fc.array(tie('part'), { maxLength: 4 })
+  )
+})).row
+
 /** Every kind of value that the codec supports, also nested in each other. */
 export const value: fc.Arbitrary<unknown> = fc.letrec<{ value: unknown }>(tie => ({
   value: fc.oneof(
     { depthSize: 'small', maxDepth: 4, withCrossShrink: true },
     scalar,
+    row,
+    fc.dictionary(name, tie('value'), { noNullPrototype: true, maxKeys: 4 }),
     fc.array(tie('value'), { maxLength: 4 }),
     fc.dictionary(
       text.filter(key => key !== '__proto__'),

@@ -2,7 +2,7 @@ import { deepStrictEqual } from 'node:assert'
 import fc from 'fast-check'
 import { it } from 'vitest'
 import { defaultCodec } from '../../lib/base/codec/values.ts'
-import { value } from './arbitrary-value.ts'
+import { row, value } from './arbitrary-value.ts'
 
 const AT = { cache: 'c', key: 'sk', allowUndefined: true }
 
@@ -15,5 +15,19 @@ it('decodes every supported value into memory of its own', () => {
       deepStrictEqual(decoded, original)
     }),
     { numRuns: 400 }
+  )
+})
+
+it('decodes a row alike before and after msgpackr has compiled its readers, with its keys in their order', () => {
+  fc.assert(
+    fc.property(row, original => {
+      const bytes = defaultCodec.encode(original, AT)
+      for (let reads = 0; reads < 5; reads++) {
+        const decoded = defaultCodec.decode(bytes, AT)
+        deepStrictEqual(decoded, original)
+        deepStrictEqual(Object.keys(decoded as object), Object.keys(original as object))
+      }
+    }),
+    { numRuns: 200 }
   )
 })

@@ -11,9 +11,10 @@
  *
  * Not promised:
  * - Properties that are not enumerable are neither checked nor encoded.
- * - Getters are read here and once more by the encoder.
+ * - Getters are read here, and again by the encoder.
  * - Named properties of an array with more than `NAMED_ITEMS_MAX` items are dropped.
  */
+import { hasStandardTimestamps } from './message-pack.ts'
 import { kindOf, nameOf, type RichKind, startsWithMark } from './rich-types.ts'
 
 /** The most objects that may be nested in one another. Data is rarely deeper than ten, and a cycle has no end. */
@@ -35,20 +36,21 @@ export interface EncodeRefusal {
 }
 
 /**
- * A `plain` value has only types of JSON, and undefined. A `rich` one has parts that MessagePack alone would not bring
- * back.
+ * A `plain` value has only types of JSON, undefined and Dates. A `rich` one has parts that MessagePack alone would not
+ * bring back.
  */
 export type Verdict = 'plain' | 'rich'
 
 export function inspect(value: unknown): Verdict | EncodeRefusal {
-  const walk: Walk = { isRich: false, bytes: 0 }
+  const walk: Walk = { isRich: false, hasDates: false, bytes: 0 }
   const problem = check(value, 0, walk) ?? (walk.bytes > BYTES_MAX ? tooLarge() : undefined)
   if (problem !== undefined) return refusalOf(problem)
-  return walk.isRich ? 'rich' : 'plain'
+  return walk.isRich || (walk.hasDates && !hasStandardTimestamps()) ? 'rich' : 'plain'
 }
 
 interface Walk {
   isRich: boolean
+  hasDates: boolean
   /** A lower bound for the size of the encoded value. */
   bytes: number
 }
@@ -96,7 +98,9 @@ function checkObject(value: object, depth: number, walk: Walk): Problem | undefi
   const kind = kindOf(value)
   if (kind === 'Object') return checkRecord(value as Record<string, unknown>, depth, walk)
   if (kind === 'Array') return checkArray(value as readonly unknown[], depth, walk)
-  walk.isRich = true
+  // msgpackr does not recognise a Date of another realm.
+  if (kind === 'Date' && value instanceof Date) walk.hasDates = true
+  else walk.isRich = true
   return checkRich(value, kind, depth, walk)
 }
 

@@ -1,9 +1,9 @@
 /**
  * Dates, Maps, Sets, bigints, bytes and the like, as plain values for MessagePack.
  *
- * The extensions of MessagePack do not serve here. Its library has one table of them per process, and any package may
- * change it. An application that registers its own Date there would change the values that the cache returns. The
- * library also has gaps: a Map beside plain objects, -0, and a leading byte order mark.
+ * The extensions of msgpackr do not serve here. It has one table of them per process, and any package may change it. It
+ * also has gaps: a Map beside plain objects, -0, and a leading byte order mark. Only rows with Dates are so common that
+ * they use its timestamps, and need no conversion (`check-encodable.ts`).
  *
  * So `toPlain` turns a rich value into null, booleans, numbers, strings, Buffers, arrays and objects, and `fromPlain` turns
  * it back. In a plain value each array begins with a code for the type of the rest. So nothing needs escaping, and
@@ -100,36 +100,6 @@ function entriesToPlain(code: number, entries: Iterable<readonly [unknown, unkno
   return plain
 }
 
-/**
- * Returns a value of nothing but null, booleans, numbers, strings, arrays and objects, and throws for any other. The
- * decoder of MessagePack also makes types that no caller may store, such as RegExp, if the bytes say so.
- */
-export function checkPlain(plain: unknown): unknown {
-  if (isObject(plain)) checkParts(plain)
-  return plain
-}
-
-/** `Object.values` would make a list of the parts, and take three times as long. */
-function checkParts(plain: object): void {
-  if (Array.isArray(plain)) {
-    for (const part of plain) if (isObject(part)) checkParts(part)
-    return
-  }
-  checkRecord(plain)
-  for (const key in plain) {
-    const part = (plain as Record<string, unknown>)[key]
-    if (isObject(part)) checkParts(part)
-  }
-}
-
-function isObject(value: unknown): value is object {
-  return typeof value === 'object' && value !== null
-}
-
-function checkRecord(plain: object): void {
-  if (kindOf(plain) !== 'Object') throw new TypeError('expected an object')
-}
-
 /** The inverse of `toPlain`. It throws for anything that `toPlain` would not have made. */
 export function fromPlain(plain: unknown): unknown {
   // The decoder returns all bytes as a Buffer with memory of its own.
@@ -163,7 +133,7 @@ function fromCoded(plain: readonly unknown[]): unknown {
 }
 
 function recordFromPlain(record: Record<string, unknown>): Record<string, unknown> {
-  checkRecord(record)
+  if (kindOf(record) !== 'Object') throw new TypeError('expected an object')
   for (const key of Object.keys(record)) record[key] = fromPlain(record[key])
   return record
 }

@@ -24,8 +24,8 @@ function nested(levels: number): unknown {
 
 describe('inspect', () => {
   it('tells plain from rich', () => {
-    expect(inspect({ a: [1, 'x', null, undefined, true, Number.NaN] })).toBe('plain')
-    for (const rich of [-0, 1n, new Map(), new Set(), new Date(), Buffer.alloc(1), '\ufeffx', { '\ufeffx': 1 }])
+    expect(inspect({ a: [1, 'x', null, undefined, true, Number.NaN, new Date()] })).toBe('plain')
+    for (const rich of [-0, 1n, new Map(), new Set(), Buffer.alloc(1), '\ufeffx', { '\ufeffx': 1 }])
       expect(inspect([rich])).toBe('rich')
   })
 

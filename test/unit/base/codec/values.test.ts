@@ -111,7 +111,8 @@ describe('bytes that no encoder has written', () => {
   it.each([
     ['an Error', extension(0x65)],
     ['a RegExp', extension(0x78)],
-    ['a Date', [0xd6, 0xff, 0, 0, 0, 1]],
+    ['a Set', extension(0x73)],
+    ['a timestamp of an unknown size', [0xd5, 0xff, 0, 1]],
     ['the byte that MessagePack never uses', [0xc1]]
   ])('are refused if they stand for %s, at every depth', (_, bytes) => {
     for (const format of [PLAIN, RICH])
