@@ -1,4 +1,5 @@
 /** Values as applications store them, and MessagePack that no encoder would write. */
+import { shapesHeader } from '../../support/shapes-header.ts'
 import type { Dice } from './dice.ts'
 import { concat } from './mutate.ts'
 
@@ -9,9 +10,12 @@ const EXTENSIONS = [0x00, 0x42, 0x62, 0x65, 0x69, 0x70, 0x72, 0x73, 0x74, 0x78, 
 /** Each of these begins an array or a map, so many in a row are nested. */
 const NESTING = [[0x91], [0xdc, 0xff, 0xff], [0xdd, 0, 0xff, 0xff, 0xff], [0x81, 0xa1, 0x61], [0xdd, 0, 0, 0, 9]]
 const DEPTH_MAX = 4
+const FIELD_NAMES = ['a', 'b', 'c', 'd', 'id', 'content-type', 'constructor', 'toJSON', '__keys__']
+/** If one of these runs as code, it sets `globalThis.hacked`. */
+const HOSTILE_NAMES = ['__proto__', '', 'x'.repeat(65), 'a:globalThis.hacked=1', '"+(globalThis.hacked=1)+"']
 
 export function randomValue(dice: Dice, depth = 0): unknown {
-  const kind = dice.below(depth < DEPTH_MAX ? 15 : 10)
+  const kind = dice.below(depth < DEPTH_MAX ? 17 : 10)
   const inner = (): unknown => randomValue(dice, depth + 1)
   const listOf = <T>(make: () => T): T[] => Array.from({ length: dice.size(6) }, make)
   switch (kind) {
@@ -40,9 +44,41 @@ export function randomValue(dice: Dice, depth = 0): unknown {
       return new Set(listOf(inner))
     case 12:
       return listOf(inner)
+    case 13:
+    case 14:
+      return Object.fromEntries(listOf(() => [dice.pick(FIELD_NAMES), inner()] as const))
     default:
       return Object.fromEntries(listOf(() => [dice.text(12), inner()] as const).filter(([key]) => key !== '__proto__'))
   }
+}
+
+/**
+ * Records behind a list of shapes, with hostile names, unlisted shapes and definitions. Some use the header of `victim`,
+ * an encoded value, and so reach its decoder.
+ */
+export function hostileRecords(dice: Dice, victim: Uint8Array): Uint8Array {
+  const bytes = Buffer.from(victim)
+  const hash = bytes.readUInt32BE(4)
+  const victimsList = bytes.toString('latin1', 8, 8 + bytes.readUInt16BE(2))
+  const list = dice.chance(0.4) ? victimsList : hostileList(dice)
+  const fieldCounts = list.split(';').map(shape => shape.split(',').length)
+  // With this many records, msgpackr compiles a reader.
+  const records = Array.from({ length: 5 }, () => hostileRecord(dice, fieldCounts))
+  return concat(shapesHeader(list, dice.chance(0.7) ? hash : dice.below(2 ** 32)), Uint8Array.of(0x95), ...records)
+}
+
+function hostileList(dice: Dice): string {
+  const name = (): string => dice.pick(dice.chance(0.1) ? HOSTILE_NAMES : FIELD_NAMES)
+  const shape = (): string => Array.from({ length: 1 + dice.size(4) }, name).join()
+  return Array.from({ length: 1 + dice.size(dice.chance(0.1) ? 40 : 2) }, shape).join(';')
+}
+
+function hostileRecord(dice: Dice, fieldCounts: readonly number[]): Uint8Array {
+  const id = dice.below(dice.chance(0.03) ? 64 : fieldCounts.length)
+  // Defines the shape anew as ['x'].
+  if (dice.chance(0.05)) return Uint8Array.of(0xd4, 0x72, 0x40 + id, 0x91, 0xa1, 0x78, 1)
+  const field = (): Uint8Array => (dice.chance(0.03) ? token(dice) : Uint8Array.of(dice.below(64)))
+  return concat(Uint8Array.of(0x40 + id), ...Array.from({ length: fieldCounts[id] ?? 0 }, field))
 }
 
 /** MessagePack with false lengths and very deep nesting. */
