@@ -29,6 +29,11 @@ export class LoadShares {
     return running + 1 <= loadConcurrency / this.#calls
   }
 
+  /** Whether a call without running reads may begin `count` of them at once. */
+  hasCapacityForAll(count: number, loadConcurrency: number): boolean {
+    return this.#reads.size + count <= loadConcurrency || count <= loadConcurrency / this.#calls
+  }
+
   count(key: string, by: 1 | -1): void {
     const reads = (this.#reads.get(key) ?? 0) + by
     if (reads > 0) this.#reads.set(key, reads)
