@@ -123,30 +123,34 @@ export class CounterHandle implements Counter<Key> {
     this.#deps = deps
   }
 
-  async add(key: Key, by = 1, options?: AddOptions): Promise<Count> {
-    this.#beginCall('add', options)
-    if (!Number.isFinite(by))
-      refuse(`what is added to counter '${this.name}'`, 'a finite number', by, 'Write counter.add(key, 1).', this.name)
-    const ttlMs = ttlMsOf(this.definition, options)
-    const backupTerms = backupTermsOf(this.definition, 'counter', options)
-    const add = { type: 'add', ...addressOf(this.definition, key), by, ttlMs, ...backupTerms } as const
-    const { done, value, expiresAtMs } = await this.#send(add, options)
-    if (!done) throw this.#beyondExact(key, by, value)
-    this.definition.counters.writes++
-    return { value, expiresAt: Math.round(this.#deps.meshClock.wallOf(expiresAtMs)) }
+  add(key: Key, by = 1, options?: AddOptions): Promise<Count> {
+    return this.#call('add', options, async () => {
+      if (!Number.isFinite(by)) {
+        const what = `what is added to counter '${this.name}'`
+        refuse(what, 'a finite number', by, 'Write counter.add(key, 1).', this.name)
+      }
+      const ttlMs = ttlMsOf(this.definition, options)
+      const backupTerms = backupTermsOf(this.definition, 'counter', options)
+      const add = { type: 'add', ...addressOf(this.definition, key), by, ttlMs, ...backupTerms } as const
+      const { done, value, expiresAtMs } = await this.#send(add, options)
+      if (!done) throw this.#beyondExact(key, by, value)
+      this.definition.counters.writes++
+      return { value, expiresAt: Math.round(this.#deps.meshClock.wallOf(expiresAtMs)) }
+    })
   }
 
-  async set(key: Key, value: number, options?: AddOptions): Promise<void> {
-    this.#beginCall('set', options)
-    if (typeof value !== 'number' || !isExact(value)) {
-      const expected = `a number within ±${Number.MAX_SAFE_INTEGER}`
-      refuse(`the value for counter '${this.name}'`, expected, value, 'Write counter.set(key, 5).', this.name)
-    }
-    const count = { bytes: encodeCount(value), ttlMs: ttlMsOf(this.definition, options), keep: undefined }
-    const backupTerms = backupTermsOf(this.definition, 'counter', options)
-    const address = addressOf(this.definition, key)
-    await this.#send({ type: 'write', ...address, ...count, ...backupTerms, ...CACHE_ONLY }, options)
-    this.definition.counters.writes++
+  set(key: Key, value: number, options?: AddOptions): Promise<void> {
+    return this.#call('set', options, async () => {
+      if (typeof value !== 'number' || !isExact(value)) {
+        const expected = `a number within ±${Number.MAX_SAFE_INTEGER}`
+        refuse(`the value for counter '${this.name}'`, expected, value, 'Write counter.set(key, 5).', this.name)
+      }
+      const count = { bytes: encodeCount(value), ttlMs: ttlMsOf(this.definition, options), keep: undefined }
+      const backupTerms = backupTermsOf(this.definition, 'counter', options)
+      const address = addressOf(this.definition, key)
+      await this.#send({ type: 'write', ...address, ...count, ...backupTerms, ...CACHE_ONLY }, options)
+      this.definition.counters.writes++
+    })
   }
 
   async get(key: Key, options?: CallOptions): Promise<number> {
@@ -157,40 +161,46 @@ export class CounterHandle implements Counter<Key> {
     return this.#read('getEntry', key, options)
   }
 
-  async clear(options?: PrefixOptions): Promise<void> {
-    this.#beginCall('clear', options)
-    await clearKeys(this.#deps, this.definition, options)
+  clear(options?: PrefixOptions): Promise<void> {
+    return this.#call('clear', options, () => clearKeys(this.#deps, this.definition, options))
   }
 
-  async #read(call: CallName, key: Key, options: CallOptions | undefined): Promise<Count | undefined> {
-    this.#beginCall(call, options)
-    const { reads, meshClock } = this.#deps
-    const request = { definition: this.definition, key, encodedKey: encodeKey(key, this.name) }
-    const answer = await reads.read({ ...request, ...STORED, isExact: true }, waitLimitsOf(options, this.#deps.clock))
-    if (answer === undefined) return undefined
-    return { value: decodeCount(answer.bytes), expiresAt: Math.round(meshClock.wallOf(answer.expiresAtMs)) }
+  #read(call: CallName, key: Key, options: CallOptions | undefined): Promise<Count | undefined> {
+    return this.#call(call, options, async () => {
+      const { reads, meshClock } = this.#deps
+      const request = { definition: this.definition, key, encodedKey: encodeKey(key, this.name) }
+      const answer = await reads.read({ ...request, ...STORED, isExact: true }, waitLimitsOf(options, this.#deps.clock))
+      if (answer === undefined) return undefined
+      return { value: decodeCount(answer.bytes), expiresAt: Math.round(meshClock.wallOf(answer.expiresAtMs)) }
+    })
   }
 
-  async reset(key: Key, options?: CallOptions): Promise<void> {
-    this.#beginCall('reset', options)
-    const remove = removeOf(this.definition, key, undefined)
-    this.definition.counters.deletes++
-    await this.#send(remove, options)
+  reset(key: Key, options?: CallOptions): Promise<void> {
+    return this.#call('reset', options, async () => {
+      const remove = removeOf(this.definition, key, undefined)
+      this.definition.counters.deletes++
+      await this.#send(remove, options)
+    })
   }
 
-  async waitForBackups(options?: AckOptions): Promise<{ readonly acked: number }> {
-    this.#beginCall('waitForBackups', options)
-    const backupAcks = awaitedAcksOf(this.definition, 'counter', options)
-    const { unconfirmedWrites, longCalls } = this.#deps
-    const waitForBackups = (ms: number) =>
-      longCalls.track(unconfirmedWrites.waitForBackups(this.definition, backupAcks, ms))
-    return { acked: await runCall(this.#deps.timeoutMs, options, waitForBackups) }
+  waitForBackups(options?: AckOptions): Promise<{ readonly acked: number }> {
+    return this.#call('waitForBackups', options, async () => {
+      const backupAcks = awaitedAcksOf(this.definition, 'counter', options)
+      const { unconfirmedWrites, longCalls } = this.#deps
+      const waitForBackups = (ms: number) =>
+        longCalls.track(unconfirmedWrites.waitForBackups(this.definition, backupAcks, ms))
+      return { acked: await runCall(this.#deps.timeoutMs, options, waitForBackups) }
+    })
   }
 
-  #beginCall(call: CallName, options: AddOptions | undefined): void {
-    this.#deps.topology.checkServing()
-    checkCall(options, call, 'counter', this.name)
-    this.#deps.shortTtls.check(options?.ttl, 'ttl', 'counter', this.name)
+  /** The entry point of all calls. It checks that this member serves, and the options. */
+  #call<T>(name: CallName, options: AddOptions | undefined, work: () => Promise<T>): Promise<T> {
+    return this.#deps.pacer.run(() => {
+      this.#deps.topology.checkServing()
+      checkCall(options, name, 'counter', this.name)
+      this.#deps.shortTtls.check(options?.ttl, 'ttl', 'counter', this.name)
+      return work()
+    })
   }
 
   #send<C extends Change>(change: C, options: CallOptions | undefined): Promise<ReplyTo<C>> {

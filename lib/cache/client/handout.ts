@@ -9,6 +9,7 @@
 import { uncompressedLength } from '../../base/codec/compression.ts'
 import type { Clock } from '../../base/ports/runtime.ts'
 import type { Answer } from './read-request.ts'
+import { TurnTimer } from './turn-timer.ts'
 
 const SMALL_BYTES_MAX = 16 * 1024
 /** Peers still hear of this process in time. With much less, the callers of a busy application would pile up. */
@@ -27,13 +28,12 @@ function serve(caller: Receiver, answer: Answer | undefined): void {
 
 export class Handout {
   waitingCallers = 0
-  readonly #clock: Clock
+  readonly #timer: TurnTimer
   /** The bytes name a line, because reads that wait for one load in this process share them too. */
   readonly #lines = new Map<Uint8Array, (() => void)[]>()
-  #turnBeganMs: number | undefined
 
   constructor(clock: Clock) {
-    this.#clock = clock
+    this.#timer = new TurnTimer(clock, TURN_MS_MAX)
   }
 
   give(answer: Answer | undefined, caller: Receiver): void {
@@ -53,21 +53,12 @@ export class Handout {
     // The caller before decodes in each of these pauses, so that its time counts.
     await undefined
     while (line.length > 0) {
-      if (this.#isTurnFull()) await new Promise<void>(resolve => this.#clock.defer(resolve))
+      const turnEnd = this.#timer.endIfOverdue()
+      if (turnEnd !== undefined) await turnEnd
       this.waitingCallers--
       line.shift()?.()
       await undefined
     }
     this.#lines.delete(bytes)
-  }
-
-  #isTurnFull(): boolean {
-    const nowMs = this.#clock.monotonic()
-    if (this.#turnBeganMs !== undefined) return nowMs - this.#turnBeganMs > TURN_MS_MAX
-    this.#turnBeganMs = nowMs
-    this.#clock.defer(() => {
-      this.#turnBeganMs = undefined
-    })
-    return false
   }
 }
