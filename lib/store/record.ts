@@ -48,8 +48,11 @@ export const IN_PLACE: Copy = bytes => bytes
 /** The cost beside key and value: a row, a bucket, the first word of the cell, rounding, and the table of evicted keys. */
 const OVERHEAD_BYTES = 80 + EVICTED_KEY_BYTES_PER_RECORD
 
-/** A larger value has memory of its own. */
-export const SLAB_VALUE_BYTES_MAX = 8 * 1024
+/**
+ * A larger value has pages of its own (`base/pages.ts`). With a lower limit, values would waste more of their last page,
+ * and reach the limit on mappings in a smaller store.
+ */
+export const SLAB_VALUE_BYTES_MAX = 64 * 1024
 
 /** The objects that hold a value with memory of its own. */
 const LARGE_OVERHEAD_BYTES = 320

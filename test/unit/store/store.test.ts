@@ -1,10 +1,12 @@
 import { describe, expect, it } from 'vitest'
+import { withHeadroom } from '../../../lib/base/codec/growing-value.ts'
 import { Copies } from '../../../lib/base/memory.ts'
 import { Stats } from '../../../lib/base/observe/stats.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
 import { withSupersedesUntil } from '../../../lib/store/lifetime.ts'
 import { NO_LISTENER } from '../../../lib/store/memory-limit.ts'
-import { entryBytes, type StoredRecord } from '../../../lib/store/record.ts'
+import { entryBytes, SLAB_VALUE_BYTES_MAX, type StoredRecord } from '../../../lib/store/record.ts'
+import { KEY_UNITS_MAX } from '../../../lib/store/records.ts'
 import { Store } from '../../../lib/store/store.ts'
 
 function record(key: string, bytes = 100, over: Partial<StoredRecord> = {}): StoredRecord {
@@ -192,7 +194,7 @@ describe('after a new role, the sweep', () => {
 describe('the memory of a large value', () => {
   function storeWithLarge(): Store {
     const store = new Store({ bytesMax: 1e6, stats: new Stats(), random: seededRandom(1) })
-    store.put(record('s0', 20_000))
+    store.put(record('s0', 70_000))
     return store
   }
 
@@ -200,7 +202,7 @@ describe('the memory of a large value', () => {
     const store = storeWithLarge()
     const { bytes } = store.valueInPlace('n', 's0', 0)!
     store.drop('n', 's0')
-    expect(bytes.length).toBe(20_000)
+    expect(bytes.length).toBe(70_000)
     store.put(record('s1'))
     expect(bytes.length).toBe(0)
   })
@@ -209,7 +211,7 @@ describe('the memory of a large value', () => {
     const store = storeWithLarge()
     const { bytes } = store.value('n', 's0', 0)!
     store.put(record('s0'))
-    expect(bytes.length).toBe(20_000)
+    expect(bytes.length).toBe(70_000)
   })
 
   it('stays until a batch for a follower is released', () => {
@@ -217,8 +219,27 @@ describe('the memory of a large value', () => {
     const { changes } = store.changesIn({ partition: 0, rank: 0, after: 0, below: 0, from: 0, copy: copies.copy }, 1e6)
     const { bytes } = changes[0]!.record
     store.put(record('s0'))
-    expect(bytes.length).toBe(20_000)
+    expect(bytes.length).toBe(70_000)
     copies.release()
     expect(bytes.length).toBe(0)
+  })
+})
+
+describe('a value around the limit of the slab', () => {
+  it.for([SLAB_VALUE_BYTES_MAX, SLAB_VALUE_BYTES_MAX + 1])('keeps its %i bytes beside the longest key', length => {
+    const store = new Store({ bytesMax: 1e7, stats: new Stats(), random: seededRandom(1) })
+    const key = '商'.repeat(KEY_UNITS_MAX)
+    const bytes = new Uint8Array(length).fill(7)
+    store.put({ ...record(key), bytes })
+    const found = store.value('n', key, 0)!
+    store.put({ ...record(key), bytes: new Uint8Array(length) })
+    expect(Buffer.compare(found.bytes, bytes)).toBe(0)
+  })
+
+  it('is not copied if it grows in place', () => {
+    const store = new Store({ bytesMax: 1e6, stats: new Stats(), random: seededRandom(1) })
+    const bytes = withHeadroom(new Uint8Array(9_000), 100)
+    store.put({ ...record('s0'), bytes })
+    expect(store.value('n', 's0', 0)?.bytes.buffer).toBe(bytes.buffer)
   })
 })
