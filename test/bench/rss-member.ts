@@ -7,7 +7,13 @@ import { product } from './workload.ts'
 export interface MemberPlan {
   readonly memoryBytes: number
   readonly thread: boolean
+  readonly persist: string | undefined
   readonly members: number
+}
+
+export interface Started {
+  /** The RSS before the first write. */
+  readonly emptyBytes: number
 }
 
 export interface Phase {
@@ -25,6 +31,7 @@ export interface Order extends Phase {
 export interface Usage {
   /** The highest RSS since the start of the process. */
   readonly peakBytes: number
+  readonly rssBytes: number
   readonly heapBytes: number
   readonly nearBytes: number
   /** On a busy machine some calls time out. That does not end a long run. */
@@ -46,8 +53,8 @@ const KINDS = {
       : Array.from({ length: Math.round(bytes / PRODUCT_BYTES) }, (_, i) => product(i, bytes))
 }
 
-const { memoryBytes, thread, members } = JSON.parse(process.argv[2] as string) as MemberPlan
-const mesh = await createMesh({ name: 'rss', memory: memoryBytes, thread, log: false })
+const { memoryBytes, thread, persist, members } = JSON.parse(process.argv[2] as string) as MemberPlan
+const mesh = await createMesh({ name: 'rss', memory: memoryBytes, thread, persist, log: false })
 const cache = mesh.cache('values', { ttl: '1h' })
 let keys = 0
 let failedCalls = 0
@@ -61,7 +68,8 @@ async function run(order: Order): Promise<Usage> {
     if (aheadMs > 0) await sleep(aheadMs)
   }
   const peakBytes = process.resourceUsage().maxRSS * 1024
-  return { peakBytes, heapBytes: process.memoryUsage().heapTotal, nearBytes: mesh.stats().nearBytes, failedCalls }
+  const { rss, heapTotal } = process.memoryUsage()
+  return { peakBytes, rssBytes: rss, heapBytes: heapTotal, nearBytes: mesh.stats().nearBytes, failedCalls }
 }
 
 /** Returns the bytes that the batch takes in the store. */
@@ -82,4 +90,4 @@ async function writeAndRead({ kind, fromBytes, toBytes }: Phase): Promise<number
 // This process exits even if the benchmark is interrupted.
 process.on('disconnect', () => process.exit())
 process.on('message', async (order: Order) => process.send?.(await run(order)))
-process.send?.({ started: true })
+process.send?.({ emptyBytes: process.memoryUsage.rss() } satisfies Started)

@@ -7,14 +7,16 @@
  *
  *   --memory MB     the option `memory` (150)
  *   --thread        with `thread: true`
+ *   --persist       with `persist`, in a temporary folder
  *   --only NAMES    some of the phases
  *   --rate MB       written each second by both processes together, at most (30)
  *   --minutes N     repeats the phases for so long (once)
  */
+import { join } from 'node:path'
 import { processBytes } from '../../lib/api/process-size.ts'
 import { commandLine, namesOption, numberOption } from '../support/command-line.ts'
 import { Processes } from './processes.ts'
-import type { MemberPlan, Order, Phase, Usage } from './rss-member.ts'
+import type { MemberPlan, Order, Phase, Started, Usage } from './rss-member.ts'
 
 const MB = 1024 ** 2
 const PROCESSES = 2
@@ -26,6 +28,7 @@ const YOUNG_GENERATION_BYTES = Number.parseInt(process.versions.node, 10) >= 24 
 
 const PHASES = {
   'small-buffers': { kind: 'buffers', fromBytes: 50, toBytes: 2_000 },
+  'medium-buffers': { kind: 'buffers', fromBytes: 8_000, toBytes: 80_000 },
   'mixed-buffers': { kind: 'buffers', fromBytes: 200, toBytes: 300_000 },
   'large-buffers': { kind: 'buffers', fromBytes: 100_000, toBytes: 900_000 },
   'small-objects': { kind: 'objects', fromBytes: 50, toBytes: 2_000 },
@@ -34,12 +37,13 @@ const PHASES = {
 } as const satisfies Record<string, Phase>
 
 const NAMES = Object.keys(PHASES) as (keyof typeof PHASES)[]
-const USAGE = `Known are --memory MB, --thread, --only NAME[,NAME] (${NAMES.join(', ')}), --rate MB and --minutes N.`
+const USAGE = `Known are --memory MB, --thread, --persist, --only NAME[,NAME] (${NAMES.join(', ')}), --rate MB and --minutes N.`
 
 const given = commandLine(
   {
     memory: { type: 'string', default: '150' },
     thread: { type: 'boolean', default: false },
+    persist: { type: 'boolean', default: false },
     only: { type: 'string' },
     rate: { type: 'string', default: '30' },
     minutes: { type: 'string', default: '0' }
@@ -52,14 +56,19 @@ const bytesPerSecond = bytesOption('rate', given.rate) / PROCESSES
 const minutes = numberOption('minutes', given.minutes, { min: 0, max: 1_440 }, USAGE)
 const names = namesOption('only', given.only, NAMES, USAGE)
 
+const processes = new Processes()
 const { thread } = given
-const plan: MemberPlan = { memoryBytes, thread, members: thread ? 2 * PROCESSES : PROCESSES }
+const persist = given.persist ? join(processes.directory, 'persist') : undefined
+const plan: MemberPlan = { memoryBytes, thread, persist, members: thread ? 2 * PROCESSES : PROCESSES }
 const allowedBytes = processBytes(plan) + YOUNG_GENERATION_BYTES
 const mb = (bytes: number): string => `${Math.round(bytes / MB)} MB`
 const print = (line: string): boolean => process.stdout.write(`${line}\n`)
 
-const processes = new Processes()
-const members = await Promise.all(Array.from({ length: PROCESSES }, () => processes.program('rss-member', plan)))
+const members = await Promise.all(
+  Array.from({ length: PROCESSES }, () => processes.program<Started>('rss-member', plan))
+)
+const starts = await Promise.all(members.map(member => member.started))
+const emptyBytes = Math.max(...starts.map(start => start.emptyBytes))
 const beganMs = performance.now()
 
 /** Runs a phase in all processes, and returns the highest RSS so far. */
@@ -68,7 +77,7 @@ async function run(name: keyof typeof PHASES): Promise<number> {
   const usages = await Promise.all(members.map(member => member.ask<Usage>(order, PHASE_MS_MAX)))
   const most = (figure: keyof Usage): number => Math.max(...usages.map(usage => usage[figure]))
   const seconds = `${Math.round((performance.now() - beganMs) / 1_000)} s`.padStart(7)
-  const now = `now ${mb(most('heapBytes'))} of heap and ${mb(most('nearBytes'))} of near copies`
+  const now = `now ${mb(most('rssBytes'))}, with ${mb(most('heapBytes'))} of heap and ${mb(most('nearBytes'))} of near copies`
   const failed = most('failedCalls') === 0 ? '' : `; up to ${most('failedCalls')} calls of a process have failed`
   print(`${seconds}  ${name}  highest RSS ${mb(most('peakBytes'))}; ${now}${failed}`)
   return most('peakBytes')
@@ -79,6 +88,8 @@ for (let done = 0; done < names.length || performance.now() - beganMs < minutes 
   peakBytes = await run(names[done % names.length] as (typeof names)[number])
 await processes.endAll()
 
-const options = `memory ${mb(memoryBytes)}${thread ? ', thread' : ''}`
+const options = `memory ${mb(memoryBytes)}${thread ? ', thread' : ''}${given.persist ? ', persist' : ''}`
+const growth = ((peakBytes - emptyBytes) / memoryBytes).toFixed(2)
+print(`an empty process took ${mb(emptyBytes)}, and grew by ${growth} times memory`)
 print(`${options}: the highest RSS was ${mb(peakBytes)}, and the formula allows ${mb(allowedBytes)}`)
 process.exitCode = peakBytes <= allowedBytes ? 0 : 1
