@@ -8,8 +8,8 @@ const MB = 1024 ** 2
 const BASE_BYTES = 200 * MB
 /** A second V8 heap with the same code. */
 const THREAD_BYTES = 100 * MB
-/** The slabs have dead cells, and V8 lets its heap grow to a multiple of the frozen values and the table of holders. */
-const PER_MEMORY_BYTE = 2
+/** The slabs have dead cells, and V8 lets its heap grow to a multiple of the table of holders. */
+const PER_MEMORY_BYTE = 1.5
 
 interface MemorySettings {
   readonly memoryBytes: number

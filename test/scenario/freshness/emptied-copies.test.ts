@@ -125,7 +125,7 @@ describe('an empty copy', () => {
 describe('a copy that a load has filled', () => {
   it.each(['set', 'delete'] as const)('makes the next %s wait for its holder', async change => {
     const { t, key, writer, reader } = await withEmptyCopy(12_110, { faults: { gossipLoss: 1 } })
-    await t.until(writer.get(key))
+    await t.until(products(t, PRIMARY).get(key))
     await t.run(10)
     t.pause(READER)
     await t.until<unknown>(change === 'set' ? writer.set(key, 'v2') : writer.delete(key))
