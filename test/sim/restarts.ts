@@ -35,7 +35,7 @@ const SLOW_CALLS = 4
 /** The files fit at first, and not for long. */
 const SMALL_DISK_BYTES = 4_000
 const FILLED_SHARE = 1 / 3
-const FILLED_MEMORY = '200kb'
+const FILLED_MEMORY = '229kb'
 const FILLING_KEYS = Array.from({ length: 120 }, (_, i) => `f${i}`)
 const FILLING = 'x'.repeat(2_000)
 /** Members with well-filled stores read their files for different times. */
