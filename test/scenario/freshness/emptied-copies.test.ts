@@ -7,7 +7,7 @@ import type { CacheOptions } from '../../../lib/api/cache-options.ts'
 import { READ_LEASE_MS_MAX } from '../../../lib/cache/near-cache/holders.ts'
 import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
 import { entryOf, hold, sourceOf } from '../../support/near.ts'
-import { keyOf, mesh, products, times, watch, weighing, withProducts } from '../../support/scenario.ts'
+import { keyOf, keysOf, mesh, products, times, watch, weighing, withProducts } from '../../support/scenario.ts'
 
 const PRIMARY = 0
 const WRITER = 1
@@ -165,6 +165,14 @@ describe('the result of a load', () => {
     const { t, key, writer, reader } = await startMesh(12_130)
     await t.until(Promise.all([writer.get(key), reader.getMany([key])]))
     expect([await sourceOf(t, WRITER, key), await sourceOf(t, READER, key)]).toEqual(['near', 'near'])
+  })
+
+  it('does not count as read again, so a scan of missing keys evicts no popular value', async () => {
+    const { t, reader } = await startMesh(12_132, {}, { maxBytes: '4kb', load: () => 'row' })
+    const [popular, ...scanned] = keysOf(t, PRIMARY, 80) as [string, ...string[]]
+    for (const _ of times(2, i => i)) await t.until(products(t, PRIMARY).get(popular))
+    for (const key of scanned) await t.until(reader.get(key))
+    expect(products(t, PRIMARY).peek(popular)).toBe('row')
   })
 
   it.each([
