@@ -73,7 +73,7 @@ export class Partitions {
   /** A write has lost in a merge. `isApart`: both sides of a split have written the key. It may be told several times. */
   readonly lost = new Signal<{ readonly record: StoredRecord; readonly isApart: boolean }>()
   /** This member has stopped leading a partition, if only to take it over again. */
-  readonly resigned = new Signal<void>()
+  readonly resigned = new Signal<number>()
   readonly rebalanced = new Signal<Rebalanced>()
   /** The log of a partition has another entry, and this member is its primary. */
   readonly logGrown = new Signal<StoredRecord>()
@@ -383,7 +383,7 @@ export class Partitions {
 
   #progressed(partition: Partition): void {
     if (partition.role !== 'follower') this.#own.add(partition)
-    else if (this.#own.delete(partition)) this.resigned.emit()
+    else if (this.#own.delete(partition)) this.resigned.emit(partition.number)
     this.#syncing.update(partition)
     this.#acks.progressed(partition)
     this.#syncing.wake(partition)

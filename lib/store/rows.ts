@@ -60,8 +60,8 @@ export const LENGTHS = 15
 export const NEAR_COPY = {
   /** The time until which the copy may answer reads, a double. */
   usableUntil: 4,
-  /** The number of its read lease. */
-  lease: 6,
+  /** The generation of its partition when it was stored, which leads to its read lease. */
+  generation: 6,
   /** How many range and tag tombstones it has been compared with. */
   tombstonesChecked: 7
 } as const

@@ -1,7 +1,8 @@
 import { expect, it } from 'vitest'
 import { NO_TAGS } from '../../../../lib/base/codec/tags.ts'
 import { Signal } from '../../../../lib/base/signal.ts'
-import { CopyTable, type HeldLease } from '../../../../lib/cache/near-cache/copy-table.ts'
+import { CopyTable } from '../../../../lib/cache/near-cache/copy-table.ts'
+import { HeldLeases } from '../../../../lib/cache/near-cache/held-leases.ts'
 import { MemoryBudget } from '../../../../lib/cache/near-cache/memory-budget.ts'
 import { hashOf } from '../../../../lib/store/key-index.ts'
 import { NO_RECORD } from '../../../../lib/store/rows.ts'
@@ -9,27 +10,25 @@ import { NO_RECORD } from '../../../../lib/store/rows.ts'
 const SEED = { low: 1, high: 2 }
 
 function setUp() {
-  const leases = new Map<number, HeldLease>()
+  const leases = new HeldLeases()
   const memoryBudget = new MemoryBudget(1e9, { bytes: 0, recordPut: new Signal() })
   const table = new CopyTable({ meshClock: { now: () => 0 }, memoryBudget, leases })
   const find = (n: number): number => table.find(0, `k${n}`, hashOf(`k${n}`, SEED))
 
   /** Stores copies with the keys and stamps from `from` on. */
-  function put(from: number, count: number, number: number): void {
-    const lease = { primary: 'a', id: 1, number, untilMs: 1, wallLeadMs: 0 }
-    leases.set(number, lease)
+  function put(from: number, count: number, leaseId: number): void {
+    const lease = leases.getOrBegin('a', leaseId, 0)
     for (let n = from; n < from + count; n++) {
       const name = { cacheId: 0, key: `k${n}`, hash: hashOf(`k${n}`, SEED), partition: 0 }
       table.put(name, { bytes: Uint8Array.of(1), negative: false, stamp: n, expiresAtMs: 9, tags: NO_TAGS }, lease, 9)
     }
   }
-  return { table, leases, find, put }
+  return { table, find, put }
 }
 
 it('frees the copies of an ended lease while new ones arrive', () => {
-  const { table, leases, put } = setUp()
+  const { table, put } = setUp()
   put(0, 1_000, 1)
-  leases.delete(1)
   put(1_000, 1_000, 2)
   expect(table.size).toBe(1_000)
 })
