@@ -35,7 +35,7 @@ export function isBusy({ lives }: Modules): boolean {
  * others.
  */
 async function resign(modules: Modules, deadlineMs: number): Promise<Rebalanced> {
-  const { clock, settings, topology, membership, partitions, lives, longCalls } = modules
+  const { clock, settings, topology, membership, partitions, lives, longCalls, near } = modules
   const untilMs = clock.monotonic() + deadlineMs
   topology.state = 'leaving'
   const haveCallsEnded = longCalls.watch()
@@ -52,7 +52,11 @@ async function resign(modules: Modules, deadlineMs: number): Promise<Rebalanced>
   if (!mayResign()) await waitUntil(clock, untilMs - deadlineMs / 5, mayResign)
   for (const life of lives) life.resigning?.()
   const held = partitions.held()
-  if (settings.weight > 0) membership.resign()
+  if (settings.weight > 0) {
+    // Until all members know of this, a clear may reach this one neither from its caller nor from a primary.
+    near.stop()
+    membership.resign()
+  }
   for (const life of lives) await life.resigned?.()
   return held
 }

@@ -3,7 +3,9 @@
  * change resolves, all members read its key in that very moment, because an outdated copy lasts only for milliseconds.
  */
 import type { Cache, LoadingCache } from '../../lib/api/cache.ts'
+import { cacheDefinition } from '../../lib/api/cache-options.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
+import { encodeKey } from '../../lib/base/codec/keys.ts'
 import { isMeshError } from '../../lib/base/errors.ts'
 import type { Random } from '../../lib/base/ports/runtime.ts'
 import { BULK_FROM_BYTES } from '../../lib/cluster/rpc/outbox.ts'
@@ -245,6 +247,41 @@ export class LeaseCalls {
 
   #pick<const T>(list: readonly T[]): T {
     return list[this.#random.integer(list.length)] as T
+  }
+}
+
+/** The keys that have had another primary, in the table of any member, than when this object was made. */
+export class MovedKeys {
+  readonly #t: Cluster
+  readonly #keys: { readonly names: readonly string[]; readonly partition: number; readonly primary: unknown }[] = []
+  readonly #moved = new Set<string>()
+
+  constructor(t: Cluster) {
+    this.#t = t
+    const { topology } = t.partsOf(t.meshes.findIndex((_, index) => t.isAlive(index)))
+    for (const cache of ['plain', 'loaded'] as const) {
+      const { namespace } = cacheDefinition(cache, { ttl: '1h', version: 1 })
+      for (const key of KEYS) {
+        const partition = topology.partitionOf(namespace, encodeKey(key, cache))
+        const names = [1, 2].map(version => nameOf(cache, version, key))
+        this.#keys.push({ names, partition, primary: topology.primaryOf(partition) })
+      }
+    }
+  }
+
+  /** Call it often, because a key may move away and back. */
+  update(): void {
+    for (const [index, { state }] of this.#t.meshes.entries()) {
+      if (!this.#t.isAlive(index) || state !== 'ready') continue
+      const { topology } = this.#t.partsOf(index)
+      for (const { names, partition, primary } of this.#keys)
+        if (topology.primaryOf(partition) !== primary) for (const name of names) this.#moved.add(name)
+    }
+  }
+
+  has(name: string): boolean {
+    this.update()
+    return this.#moved.has(name)
   }
 }
 

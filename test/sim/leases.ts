@@ -5,21 +5,24 @@
  * - None. No read is stale, no call fails, no write waits for a lease, and near copies answer many reads.
  * - A member without keys fails. The same holds, also for its own reads. If it is frozen, writes wait for one lease, once.
  * - The lanes to a member without keys are full, so it gets no invalidations. No read is stale, but writes wait or fail.
- * - Keys move, or a member with keys fails. A read may lag by one lease. No read with a loader fails, and a frozen primary
- *   causes no load of a key that has a backup.
+ * - A member joins and gains its weight, or loses it and leaves. Only a read of a key that has moved may lag, by one lease.
+ * - A member with keys fails. Any read may lag by one lease. No read with a loader fails, and a frozen primary causes no
+ *   load of a key that has a backup.
  */
 import type { Random } from '../../lib/base/ports/runtime.ts'
 import { type Cluster, cluster, type MemberOptions } from '../../lib/testing.ts'
 import { refuseInvalidations } from '../support/full-lane.ts'
 import { mesh, times } from '../support/scenario.ts'
 import { LEASE_MS, Violation } from './checkers/checker.ts'
-import { type CallKnobs, CHANGES, type EndedCall, LeaseCalls } from './lease-calls.ts'
+import { type CallKnobs, CHANGES, type EndedCall, LeaseCalls, MovedKeys } from './lease-calls.ts'
 import { type History, played, type Run } from './run.ts'
 
 /** `suspend`: the machine sleeps, so only the wall clock shows the pause. */
 const HOLDER_FAULTS = ['freeze holder', 'suspend holder', 'crash holder', 'deploy holder', 'full lanes'] as const
-const PRIMARY_FAULTS = ['freeze primary', 'crash primary', 'deploy primary', 'lose link'] as const
-type Fault = 'none' | (typeof HOLDER_FAULTS)[number] | (typeof PRIMARY_FAULTS)[number]
+const PRIMARY_FAULTS = ['freeze primary', 'crash primary', 'lose link'] as const
+/** In a `warm join` and a deploy, the member makes no calls while its weight changes. */
+const MOVES = ['join', 'warm join', 'leave', 'deploy primary'] as const
+type Fault = 'none' | (typeof HOLDER_FAULTS)[number] | (typeof PRIMARY_FAULTS)[number] | (typeof MOVES)[number]
 
 /** A member is more patient with the others in its first 5 s, and would ask no backup. */
 const FORM_MS = 6_000
@@ -62,7 +65,7 @@ function chooseKnobs(random: Random, given: Partial<LeaseKnobs>): LeaseKnobs {
   const pick = <const T>(list: readonly T[]): T => list[random.integer(list.length)] as T
   const half = (): boolean => pick([true, false])
   const { fault, threads, tinyMemory } = {
-    fault: pick<Fault>(['none', 'none', pick(HOLDER_FAULTS), pick(PRIMARY_FAULTS)]),
+    fault: pick<Fault>(['none', 'none', pick(HOLDER_FAULTS), pick(PRIMARY_FAULTS), pick(MOVES)]),
     threads: pick([true, false, false]),
     tinyMemory: pick([true, false, false, false]),
     ...given
@@ -98,6 +101,10 @@ function isOfHolder(fault: Fault): boolean {
   return HOLDER_FAULTS.some(each => each === fault)
 }
 
+function isMove(fault: Fault): boolean {
+  return MOVES.some(each => each === fault)
+}
+
 class LeaseHistory implements History {
   readonly #t: Cluster
   readonly #random: Random
@@ -106,6 +113,7 @@ class LeaseHistory implements History {
   readonly #members: number[]
   /** The member that the fault hits. */
   readonly #victim: number
+  #movedKeys: MovedKeys | undefined
   #faultBeganMs = Number.POSITIVE_INFINITY
   #faultEndedMs = Number.POSITIVE_INFINITY
 
@@ -132,7 +140,8 @@ class LeaseHistory implements History {
 
   async play(): Promise<void> {
     const { fault, turnMs, lull } = this.#knobs
-    for (const index of this.#members.filter(each => this.#isApplication(each))) {
+    if (fault.endsWith('join')) this.#t.crash(this.#victim)
+    for (const index of this.#members.filter(each => this.#isApplication(each) && this.#t.isAlive(each))) {
       this.#calls.declareCaches(index)
       this.#calls.callers.add(index)
     }
@@ -156,6 +165,7 @@ class LeaseHistory implements History {
   /** Most pauses are shorter than a round trip. */
   async #callFor(ms: number): Promise<void> {
     for (const untilMs = this.#t.now + ms; this.#t.now < untilMs; ) {
+      this.#movedKeys?.update()
       this.#calls.step(this.#knobs.changeShare)
       const isLateInFault = this.#t.now > this.#faultBeganMs + 100
       await this.#run(this.#random.float() ** 3 * (isLateInFault ? FAULT_PAUSE_MS_MAX : PAUSE_MS_MAX))
@@ -181,10 +191,13 @@ class LeaseHistory implements History {
 
   async #playFault(fault: Exclude<Fault, 'none'>): Promise<void> {
     const mayLag = !isOfHolder(fault)
-    if (mayLag) this.#calls.fresh.faultBegan()
+    if (isMove(fault)) this.#allowLagOfMovedKeys()
+    else if (mayLag) this.#calls.fresh.faultBegan()
     this.#faultBeganMs = this.#t.now
     if (fault === 'lose link') this.#loseLink()
     else if (fault === 'full lanes') await this.#fillLanes()
+    else if (fault.endsWith('join')) await this.#join(fault === 'warm join')
+    else if (fault === 'leave') await this.#leave()
     else if (fault.startsWith('crash')) this.#crash()
     else if (fault.startsWith('deploy')) await this.#deploy()
     else await this.#freeze(fault === 'suspend holder')
@@ -193,6 +206,30 @@ class LeaseHistory implements History {
     if (!mayLag) return
     this.#calls.fresh.faultEnded()
     await this.#callFor(LEASE_MS + 300)
+  }
+
+  #allowLagOfMovedKeys(): void {
+    const movedKeys = new MovedKeys(this.#t)
+    this.#movedKeys = movedKeys
+    this.#calls.fresh.faultBegan(name => movedKeys.has(name))
+  }
+
+  /** A member that waits for its refill reads all keys as soon as it has them. */
+  async #join(isWarm: boolean): Promise<void> {
+    const victim = this.#victim
+    const isApplication = this.#isApplication(victim)
+    this.#t.restart(victim)
+    if (isApplication) this.#calls.declareCaches(victim)
+    if (isApplication && !isWarm) this.#calls.callers.add(victim)
+    await this.#callUntil(mesh(this.#t, victim).ready({ warm: isWarm ? 1 : 0 }))
+    if (!isApplication) return
+    this.#calls.callers.add(victim)
+    this.#calls.readAll(victim)
+  }
+
+  async #leave(): Promise<void> {
+    const leaving = mesh(this.#t, this.#victim).leave()
+    await this.#callUntil(leaving.then(() => this.#calls.callers.delete(this.#victim)))
   }
 
   #loseLink(): void {
@@ -213,13 +250,9 @@ class LeaseHistory implements History {
   }
 
   async #deploy(): Promise<void> {
-    const [t, victim] = [this.#t, this.#victim]
-    this.#calls.callers.delete(victim)
-    await this.#callUntil(mesh(t, victim).leave())
-    t.restart(victim)
-    if (this.#isApplication(victim)) this.#calls.declareCaches(victim)
-    await this.#callUntil(mesh(t, victim).ready())
-    if (this.#isApplication(victim)) this.#calls.callers.add(victim)
+    this.#calls.callers.delete(this.#victim)
+    await this.#leave()
+    await this.#join(true)
   }
 
   async #callUntil(work: Promise<unknown>): Promise<void> {
@@ -255,7 +288,7 @@ class LeaseHistory implements History {
     const mayFail = isAfterFault && (!isOfHolder(fault) || (fault === 'full lanes' && kind !== 'read'))
     if (error !== undefined && (!mayFail || (kind === 'read' && cache === 'loaded')))
       throw new Violation('no call fails', `${what}, begun at ${beganMs}, got ${error.message}`)
-    if (kind !== 'write' || (mayFail && fault !== 'deploy primary')) return
+    if (kind !== 'write' || (mayFail && !isMove(fault))) return
     const isFrozen = isAfterFault && (fault === 'freeze holder' || fault === 'suspend holder')
     const waitsUntilMs = isFrozen ? Math.max(beganMs, this.#faultBeganMs + LEASE_MS) : beganMs
     if (endedMs > waitsUntilMs + WRITE_MS_MAX)

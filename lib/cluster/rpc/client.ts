@@ -330,7 +330,8 @@ export class Client {
 
 /** A part of another kind completes the call, like any reply that does not fit. */
 function isPartOf({ type }: OpenCall, reply: Reply): reply is Part {
-  return type === 'change' ? reply.type === 'changed' : type === 'readMany' && reply.type === 'found' && !reply.last
+  if (type === 'change') return reply.type === 'changed'
+  return (type === 'readMany' || type === 'refill') && reply.type === 'found' && !reply.last
 }
 
 const NOT_SENT: Departure = { sent: false }

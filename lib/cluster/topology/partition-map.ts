@@ -37,6 +37,8 @@ export interface PartitionChange {
   readonly joined: readonly PeerId[]
   /** Members that had partitions, or were about to have some. */
   readonly departed: readonly PeerId[]
+  /** Partitions that have another primary. */
+  readonly moved: readonly number[]
   /** Partitions that this member was primary of, and is not any more. */
   readonly lost: readonly number[]
   /** Partitions that this member has become primary of. */
@@ -127,24 +129,27 @@ export class PartitionMap {
     this.processesHash = hashOf(later)
     const hasChanged = view.hash !== viewBefore.hash || this.next !== nextBefore || joined.length + departed.length > 0
     if (!hasChanged) return
-    const { lost, won } = this.#movesTo(after)
+    const { moved, lost, won } = this.#movesTo(after)
     this.table = after
     this.#owned = undefined
     const hasReturned = joined.some(id => after.has(id) && viewBefore.get(id)?.status === 'dead')
     if (after !== before) this.losses.tableChanged(before, after, hasReturned)
-    this.changed.emit({ before, after, joined, departed, lost, won })
+    this.changed.emit({ before, after, joined, departed, moved, lost, won })
   }
 
-  #movesTo(table: PartitionTable): { lost: number[]; won: number[] } {
+  #movesTo(table: PartitionTable): Pick<PartitionChange, 'moved' | 'lost' | 'won'> {
     const { self, clock } = this.#deps
-    const [lost, won]: [number[], number[]] = [[], []]
+    const moved: number[] = []
+    const lost: number[] = []
+    const won: number[] = []
     const untilMs = clock.monotonic() + MOVE_MS_MAX
     table.eachMoved(this.table, (partition, from, to) => {
       this.#movesUntilMs[partition] = from === undefined || this.view.get(from)?.status === 'dead' ? 0 : untilMs
+      moved.push(partition)
       if (to === self) won.push(partition)
       if (from === self) lost.push(partition)
     })
-    return { lost, won }
+    return { moved, lost, won }
   }
 
   /** A known table that places the members alike, or else a new one. That takes over rows of the first known one. */

@@ -48,6 +48,8 @@ export interface MemberSample {
   readonly diskLagMs: number
   /** Values that it still has to fetch from other members after a rebalancing. */
   readonly arriving: number
+  /** Popular values that it has yet to fetch for its near cache. */
+  readonly refilling: number
   /** Whether it could exit now without losing a value. */
   readonly safeToStop: HealthCheck
 }
@@ -258,14 +260,19 @@ function sumOf(tallies: readonly Tally[]): Tally {
 function stateOf(
   report: MemberStats | undefined,
   partitions: number
-): Pick<MemberSample, 'share' | 'records' | 'memoryBytes' | 'diskBytes' | 'diskLagMs' | 'arriving' | 'safeToStop'> {
+): Pick<
+  MemberSample,
+  'share' | 'records' | 'memoryBytes' | 'diskBytes' | 'diskLagMs' | 'arriving' | 'refilling' | 'safeToStop'
+> {
   if (report === undefined) {
     const safeToStop = { ok: false, reasons: ['It has not told anything about itself yet.'] }
-    return { share: 0, records: 0, memoryBytes: 0, diskBytes: 0, diskLagMs: 0, arriving: 0, safeToStop }
+    return { share: 0, records: 0, memoryBytes: 0, diskBytes: 0, diskLagMs: 0, arriving: 0, refilling: 0, safeToStop }
   }
   const { primaryPartitions, records, memoryBytes, diskBytes, diskLagMs, partitionsToFetch: arriving } = report.stats
   const share = partitions === 0 ? 0 : primaryPartitions / partitions
-  return { share, records, memoryBytes, diskBytes, diskLagMs, arriving, safeToStop: report.health.safeToStop }
+  const refilling = report.stats.nearRefillsPending
+  const { safeToStop } = report.health
+  return { share, records, memoryBytes, diskBytes, diskLagMs, arriving, refilling, safeToStop }
 }
 
 function ratiosOf({ reads, readBuckets }: Tally): Pick<Sample, 'hitRatio' | 'remoteReads'> {

@@ -163,6 +163,7 @@ export const METRICS: readonly Metric[] = [
   ofCaches('cache_evictions_total', 'Evicted values of a cache.', undefined, ({ evictions }) => evictions),
   ofMember('primaryPartitions', 'Partitions of this member, of 4,096.'),
   ofMember('partitionsSyncing', 'Partitions that other members still hand over.'),
+  ofMember('nearRefillsPending', 'Popular values that this member has yet to fetch for its near cache.'),
   ofMember('memoryLimitBytes', 'Bytes that the stored records may take.'),
   ofMember('originWritesPending', 'Written values that wait for the database.'),
   ofMember('topicMessagesDroppedTotal', 'Published messages that were dropped, because too many waited to be sent.'),

@@ -15,7 +15,7 @@ export function crowdedSample(): Sample {
     ...{ id: `id-${pid}`, name: `web-${pid % HOSTS}[${pid}]`, host: `web-${pid % HOSTS}` },
     ...{ isSelf: pid === 0, status: 'alive' as const, weight: 1 },
     ...{ isSilent: false, share: 1 / MEMBERS, readsPerSecond: READS, records: 20_000, memoryBytes: 2 ** 24 },
-    ...{ diskBytes: 0, diskLagMs: 0, arriving: 0, safeToStop: { ok: true, reasons: [] } },
+    ...{ diskBytes: 0, diskLagMs: 0, arriving: 0, refilling: 0, safeToStop: { ok: true, reasons: [] } },
     ...DIFFERENCES[pid]
   }))
   const reads = { ...READS, local: 100, primary: 12_910, load: 200 }

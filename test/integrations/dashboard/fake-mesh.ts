@@ -29,7 +29,7 @@ export function reportOf(pid: number, counts: Counts = {}): MemberStats {
     member: `id${pid}`,
     stats: {
       ...{ primaryPartitions: 100, records: 10, memoryBytes: 1_000, memoryLimitBytes: 5_000 },
-      ...{ partitionsToFetch: 0, recordsPulledTotal: 0, ...stats }
+      ...{ partitionsToFetch: 0, nearRefillsPending: 0, recordsPulledTotal: 0, ...stats }
     },
     caches: { products: { hasLoader, reads: { ...NO_READS, ...reads }, loads: { miss: results }, ...COSTS } },
     calls: { read: { buckets: readBuckets } },

@@ -4,7 +4,17 @@ import { READ_LEASE_MS_MAX } from '../../../lib/cache/near-cache/holders.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { spyOnMessages } from '../../support/messages.ts'
 import { hold } from '../../support/near.ts'
-import { keyOf, keysOf, mesh, products, replicasOf, times, weighing, withProducts } from '../../support/scenario.ts'
+import {
+  keyOf,
+  keysOf,
+  mesh,
+  products,
+  replicasOf,
+  times,
+  watch,
+  weighing,
+  withProducts
+} from '../../support/scenario.ts'
 
 const READER = 4
 const KEYS = times(400, i => `key-${i}`)
@@ -82,12 +92,23 @@ it.each(['get', 'getMany'] as const)('a cache that has backed off still renews i
   }
 })
 
-it('a holder that gives up its keys drops all copies, because it may have missed a clear', async () => {
+it('a member that gives up its keys uses no copy from then on, because it may miss a clear', async () => {
   const t = await withProducts(3, 12_304)
   const key = keyOf(t, 0)
   await t.until(products(t, 0).set(key, 'v1'))
   await hold(t, 2, key)
+  watch(t, mesh(t, 2).leave())
+  while (mesh(t, 2).members.find(({ self }) => self)?.status !== 'leaving') await t.run(0.1)
+  expect(products(t, 2).peek(key)).toBeUndefined()
+})
+
+it('a holder that was declared dead is told to drop all copies, for the same reason', async () => {
+  const t = await withProducts(3, 12_305)
+  const key = keyOf(t, 0)
+  await t.until(products(t, 0).set(key, 'v1'))
+  await hold(t, 2, key)
   const sent = spyOnMessages(t, 0)
-  await t.until(mesh(t, 2).leave())
+  t.pause(2)
+  await t.run('5s')
   expect(sent.map(({ message }) => message)).toContainEqual(expect.objectContaining({ change: { type: 'dropAll' } }))
 })

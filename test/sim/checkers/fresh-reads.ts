@@ -29,6 +29,7 @@ export class FreshReads {
   readonly #changes = new Map<string, Change[]>()
   #order = 0
   #lagEndsMs = 0
+  #isAffected: (name: string) => boolean = () => true
 
   constructor(nowMs: () => number) {
     this.#nowMs = nowMs
@@ -38,7 +39,9 @@ export class FreshReads {
     return { order: ++this.#order, ms: this.#nowMs() }
   }
 
-  faultBegan(): void {
+  /** Only the reads of the keys that the fault affects may lag. */
+  faultBegan(isAffected: (name: string) => boolean = () => true): void {
+    this.#isAffected = isAffected
     this.#lagEndsMs = Number.POSITIVE_INFINITY
   }
 
@@ -64,7 +67,7 @@ export class FreshReads {
     const since = this.exists(value)
     const change = this.#changes.get(name)?.find(({ order }) => since < order)
     if (change === undefined || began.order < change.resolved.order) return
-    const isExcused = began.ms < this.#lagEndsMs
+    const isExcused = began.ms < this.#lagEndsMs && this.#isAffected(name)
     if (isExcused && began.ms <= change.resolved.ms + LEASE_MS) return
     throw new Violation(
       isExcused ? 'a copy lags by one lease at most' : 'reads are fresh',

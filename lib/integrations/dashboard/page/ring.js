@@ -218,13 +218,14 @@ function stateOf({ status, isSilent }, joinedAt, departedAt) {
   return performance.now() - joinedAt < NEW_MS ? 'new' : ''
 }
 
-function noteOf({ share, arriving, isSelf, weight }, state, letters) {
+function noteOf({ share, arriving, refilling, isSelf, weight }, state, letters) {
   const percent = `${countText(share * 100)} %`
   const notes = [
     [state === 'departed', 'has departed', 'departed'],
     [state === 'suspect', 'does not answer', 'silent'],
     [state === 'leaving', 'is leaving', 'leaving'],
     [arriving > 0, 'gets more keys', 'filling'],
+    [refilling > 0, `warming: ${countText(refilling)} left`, 'warming'],
     [state === 'new', 'has joined', 'new'],
     [isSelf && weight === 0, 'this dashboard', 'dashboard'],
     [share === 0, 'has no keys', 'no keys'],

@@ -26,11 +26,11 @@ function setUp() {
   return { table, find, put }
 }
 
-it('frees the copies of an ended lease while new ones arrive', () => {
-  const { table, put } = setUp()
+it('frees the values of an ended lease while new ones arrive, and keeps their keys', () => {
+  const { table, find, put } = setUp()
   put(0, 1_000, 1)
   put(1_000, 1_000, 2)
-  expect(table.size).toBe(1_000)
+  for (let n = 0; n < 2_000; n++) expect([table.keyOf(find(n)), table.isEmpty(find(n))]).toEqual([`k${n}`, n < 1_000])
 })
 
 it('returns the memory of its rows when it shrinks, although the copies that stay were the last to come', () => {

@@ -1,0 +1,62 @@
+/**
+ * Reports to the new primary of a partition which of its keys are popular (near-cache.md N7).
+ *
+ * Only the previous primary has counted the reads, and it may have crashed. So the holders report the copies that the move
+ * has ended, each with its credit as the number of reads. The table of copies is searched in slices, one in each turn.
+ */
+import { getOrMake } from '../../base/get-or-make.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
+import { NEAR_KEYS_MAX, type PopularKey } from '../../cluster/rpc/near-messages.ts'
+import type { Context } from '../../cluster/topology/context.ts'
+import type { Holders } from './holders.ts'
+import type { NearCaches } from './near-caches.ts'
+
+/** By then, the previous primaries have ended the copies. */
+const SEARCH_DELAY_MS = 100
+/** A slice yields at most one message for each primary. */
+const ROWS_PER_SLICE = NEAR_KEYS_MAX
+
+export interface MovedCopyReportsDeps extends Pick<Context, 'clock' | 'outbox' | 'topology'> {
+  readonly near: Pick<NearCaches, 'rowCount' | 'collectMoved'>
+  readonly holders: Pick<Holders, 'inherit'>
+}
+
+export class MovedCopyReports {
+  readonly #deps: MovedCopyReportsDeps
+  /** The partitions for the next search. */
+  #moved = new Set<number>()
+  #isSearching = false
+
+  constructor(deps: MovedCopyReportsDeps) {
+    this.#deps = deps
+  }
+
+  moved(partitions: readonly number[]): void {
+    if (this.#deps.near.rowCount === 0) return
+    for (const partition of partitions) this.#moved.add(partition)
+    if (!this.#isSearching) this.#beginSearch()
+  }
+
+  #beginSearch(): void {
+    const partitions = this.#moved
+    this.#moved = new Set()
+    this.#isSearching = partitions.size > 0
+    if (this.#isSearching) this.#deps.clock.after(SEARCH_DELAY_MS, () => this.#search(partitions, 0))
+  }
+
+  #search(partitions: ReadonlySet<number>, firstRow: number): void {
+    const { clock, near, topology } = this.#deps
+    if (firstRow >= near.rowCount || topology.state === 'left') return this.#beginSearch()
+    const byPrimary = new Map<PeerId | undefined, PopularKey[]>()
+    for (const copy of near.collectMoved(partitions, firstRow, ROWS_PER_SLICE))
+      getOrMake(byPrimary, topology.primaryOf(copy.partition), () => []).push(copy)
+    for (const [primary, keys] of byPrimary) if (primary !== undefined) this.#report(primary, keys)
+    clock.defer(() => this.#search(partitions, firstRow + ROWS_PER_SLICE))
+  }
+
+  #report(primary: PeerId, keys: readonly PopularKey[]): void {
+    const { holders, outbox, topology } = this.#deps
+    if (primary === topology.self) holders.inherit(keys)
+    else outbox.post(primary, 0, { type: 'movedCopies', keys })
+  }
+}
