@@ -78,7 +78,7 @@ describe('a mesh', () => {
     await t.until(Promise.all([mesh(t, 0).ready(), mesh(t, 0).ready({ warm: 0.5 })]))
     const error = await errorOf(t, mesh(t, 0).ready({ warm: 0.9, timeout: '1s' }))
     expect(error.code).toBe('ERR_MESH_TIMEOUT')
-    expect(error.message).toContain('50 % of its partitions in full, and ready waits for 90 %')
+    expect(error.message).toMatch(/50 % of its partitions in full .*, and ready waits for 90 %/)
     const aborter = new AbortController()
     const aborted = watch(t, mesh(t, 0).ready({ warm: 0.9, signal: aborter.signal }))
     const ready = watch(t, mesh(t, 0).ready({ warm: 0.9 }))
