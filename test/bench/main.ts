@@ -6,6 +6,7 @@ import { exitOnSignals, refuse } from '../support/command-line.ts'
 
 const BENCHMARKS: Record<string, { readonly about: string; readonly nodeFlags?: readonly string[] }> = {
   app: { about: 'CPU time, latency and stale reads of a whole application, beside Redis and other caches' },
+  production: { about: 'HTTP servers with PostgreSQL over a network: cold, warm, during a deploy and after it' },
   calls: { about: 'throughput and latency of single calls, beside Redis' },
   busy: { about: 'latency while the other processes are busy with their own work' },
   store: { about: 'hit ratio of the eviction policy, beside LRU' },
@@ -25,7 +26,7 @@ const BENCHMARKS: Record<string, { readonly about: string; readonly nodeFlags?: 
 
 const USAGE = [
   'Usage: npm run bench -- NAME [options]',
-  ...Object.entries(BENCHMARKS).map(([name, { about }]) => `  ${name.padEnd(10)}${about}`)
+  ...Object.entries(BENCHMARKS).map(([name, { about }]) => `  ${name.padEnd(12)}${about}`)
 ].join('\n')
 
 const [name = refuse(USAGE), ...options] = process.argv.slice(2)

@@ -1,6 +1,7 @@
 /** Starts `redis-server` for a benchmark: alone, or with a replica as the counterpart of a mesh with one backup. */
 import { execFileSync } from 'node:child_process'
 import { randomUUID } from 'node:crypto'
+import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { Redis } from 'ioredis'
 import { until } from '../e2e/processes.ts'
@@ -14,8 +15,16 @@ export interface RedisServer extends Server {
   readonly path: string
 }
 
+const CERTIFICATE_FILE = 'redis.crt'
+
 export function startRedis(processes: Processes): Promise<RedisServer> {
   return start(processes, ['--port'])
+}
+
+/** Its port accepts only TLS. The certificate is self-signed, and has the name `bench`. */
+export async function startTlsRedis(processes: Processes): Promise<RedisServer & { readonly certificate: string }> {
+  const server = await start(processes, [...tlsSettings(processes), '--port', '0', '--tls-port'])
+  return { ...server, certificate: readFileSync(join(processes.directory, CERTIFICATE_FILE), 'utf8') }
 }
 
 /** The primary and its replica. Redis cannot replicate over a socket file, so the replica uses plain TCP then. */
@@ -30,6 +39,11 @@ export async function startReplicatedRedis(
   const replica = await start(processes, ['--replicaof', '127.0.0.1', `${primary.port}`, ...listen])
   await until('the replica follows its primary', async () => (await infoOf(replica, 'master_link_status')) === 'up')
   return [primary, replica]
+}
+
+/** The CPU time since the start of the server. */
+export async function redisCpuUs(server: RedisServer): Promise<number> {
+  return 1e6 * (Number(await infoOf(server, 'used_cpu_user')) + Number(await infoOf(server, 'used_cpu_sys')))
 }
 
 /** One field of `INFO`. */
@@ -49,7 +63,8 @@ async function start(processes: Processes, settings: readonly string[]): Promise
 
 /** Creates a self-signed certificate. The cipher is the one that the links of cachemesh use. */
 function tlsSettings({ directory }: Processes): string[] {
-  const [key, certificate] = ['redis.key', 'redis.crt']
+  const key = 'redis.key'
+  const certificate = CERTIFICATE_FILE
   const request = 'req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=bench'.split(' ')
   execFileSync('openssl', [...request, '-keyout', key, '-out', certificate], { cwd: directory, stdio: 'pipe' })
   return [

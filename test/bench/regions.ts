@@ -38,7 +38,9 @@ async function start(areLinked: boolean): Promise<TwoRegions> {
   const ports = { eu: await portsOf(), us: await portsOf() }
   const farOf = async (region: 'eu' | 'us'): Promise<string[] | undefined> => {
     if (!areLinked) return undefined
-    const its = await Promise.all(ports[region].map(port => FarProxy.to(port, ONE_WAY_MS)))
+    const its = await Promise.all(
+      ports[region].map(port => FarProxy.to(port, deliver => setTimeout(deliver, ONE_WAY_MS)))
+    )
     proxies.push(...its)
     return its.map(({ address }) => address)
   }

@@ -23,11 +23,13 @@ interface User {
 
 export class PostgresServer {
   readonly dir: string
+  readonly port: number
   readonly url: string
   readonly #user: User
 
   private constructor(dir: string, port: number, user: User) {
     this.dir = dir
+    this.port = port
     this.url = `postgres://postgres@127.0.0.1:${port}/postgres`
     this.#user = user
   }
@@ -52,6 +54,13 @@ export class PostgresServer {
 
   async end(): Promise<void> {
     await this.#control('stop', '-m', 'immediate')
+    rmSync(this.dir, { recursive: true, force: true })
+  }
+
+  /** Like `end`, for a handler of the event `exit`, which cannot await. */
+  endSync(): void {
+    const args = ['-D', join(this.dir, 'data'), '-w', 'stop', '-m', 'immediate']
+    execFileSync(join(POSTGRES_BIN as string, 'pg_ctl'), args, { ...this.#user, cwd: this.dir })
     rmSync(this.dir, { recursive: true, force: true })
   }
 

@@ -28,6 +28,11 @@ export function numberOption(name: string, text: string, { min, max }: Bounds, u
   return refuse(`Expected --${name} from ${min} to ${max}, got '${text}'.\n${usage}`)
 }
 
+export function integerOption(name: string, text: string, bounds: Bounds, usage: string): number {
+  const value = numberOption(name, text, bounds, usage)
+  return Number.isInteger(value) ? value : refuse(`Expected --${name} to be a whole number, got '${text}'.\n${usage}`)
+}
+
 /** The names of a list like `get,many`. All are known, and all are meant if the option is missing. */
 export function namesOption<N extends string>(
   name: string,

@@ -1,7 +1,7 @@
 /** The processes of the application with one contender, as the benchmark controls them. */
 import { join } from 'node:path'
 import type { Processes, Program } from '../processes.ts'
-import { infoOf, type RedisServer, startRedis } from '../redis-server.ts'
+import { infoOf, type RedisServer, redisCpuUs, startRedis } from '../redis-server.ts'
 import { type CacheName, needsRedis } from './caches.ts'
 import { Database } from './database.ts'
 import { type Measurement, summaryOf, sumOf } from './figures.ts'
@@ -65,21 +65,18 @@ export class Application {
 
   async residentBytes(): Promise<number> {
     const workers = await this.#askAll<number>({ do: 'weigh' })
-    return sumOf(workers, bytes => bytes) + (await this.#redisFigure('used_memory_rss'))
+    const redisBytes = this.#redis === undefined ? 0 : Number(await infoOf(this.#redis, 'used_memory_rss'))
+    return sumOf(workers, bytes => bytes) + redisBytes
   }
 
   async #counters(): Promise<Counters> {
     const workers = await this.#askAll<Counters>({ do: 'count' })
-    const redisS = (await this.#redisFigure('used_cpu_user')) + (await this.#redisFigure('used_cpu_sys'))
+    const redisUs = this.#redis === undefined ? 0 : await redisCpuUs(this.#redis)
     return {
-      cpuUs: sumOf(workers, each => each.cpuUs) + redisS * 1e6,
+      cpuUs: sumOf(workers, each => each.cpuUs) + redisUs,
       readsInProcess: sumOf(workers, each => each.readsInProcess),
       queries: sumOf(workers, each => each.queries)
     }
-  }
-
-  async #redisFigure(field: string): Promise<number> {
-    return this.#redis === undefined ? 0 : Number(await infoOf(this.#redis, field))
   }
 
   #askAll<A>(order: Order): Promise<A[]> {

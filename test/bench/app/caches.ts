@@ -1,9 +1,11 @@
 /**
  * The caches that the application can use, each with the code that its users would write. cachemesh has its defaults.
- * The others have their fastest settings, and room for all keys in every process. All links are socket files.
+ * The others have their fastest settings, and room for all keys in every process. In `CACHES`, all links are
+ * socket files. `npm run bench -- production` connects the same caches over TLS.
  *
  * A process imports only the library that it uses, because its memory is measured.
  */
+import type { Mesh } from 'cachemesh'
 import type { Product } from '../workload.ts'
 
 const TTL_S = 3_600
@@ -13,6 +15,10 @@ export interface CachePlan {
   readonly keys: number
   readonly redisPath: string
 }
+
+export type RedisAddress =
+  | { readonly path: string }
+  | { readonly host: string; readonly port: number; readonly tls: { readonly ca: string; readonly servername: string } }
 
 type Load = (key: string) => Promise<Product>
 
@@ -26,7 +32,13 @@ export interface AppCache {
   readsInProcess(): number
 }
 
-export const CACHES = { cachemesh, ioredis, 'node-redis': nodeRedis, bentocache, 'lru-cache': lruCache }
+export const CACHES = {
+  cachemesh,
+  ioredis: ({ redisPath }: CachePlan, load: Load) => ioredis({ path: redisPath }, load),
+  'node-redis': nodeRedis,
+  bentocache: ({ redisPath, keys }: CachePlan, load: Load) => bentocache({ path: redisPath }, keys, load),
+  'lru-cache': lruCache
+}
 export type CacheName = keyof typeof CACHES
 export const CACHE_NAMES = Object.keys(CACHES) as CacheName[]
 
@@ -37,8 +49,13 @@ export function needsRedis(name: CacheName): boolean {
 async function cachemesh({ members }: CachePlan, load: Load): Promise<AppCache> {
   const { createMesh } = await import('cachemesh')
   const mesh = await createMesh({ name: 'app', log: false })
-  const cache = mesh.cache('products', { ttl: `${TTL_S}s`, load })
+  const cache = meshCache(mesh, load)
   await mesh.ready({ members, timeout: '2m' })
+  return cache
+}
+
+export function meshCache(mesh: Mesh, load: Load): AppCache {
+  const cache = mesh.cache('products', { ttl: `${TTL_S}s`, load })
   return {
     get: key => cache.get(key),
     getMany: keys => cache.getMany(keys),
@@ -52,9 +69,9 @@ async function cachemesh({ members }: CachePlan, load: Load): Promise<AppCache> 
 }
 
 /** Plain cache-aside. Auto-pipelining is off, because it costs more CPU time than it saves here. */
-async function ioredis({ redisPath }: CachePlan, load: Load): Promise<AppCache> {
+export async function ioredis(address: RedisAddress, load: Load): Promise<AppCache> {
   const { Redis } = await import('ioredis')
-  const client = new Redis(redisPath)
+  const client = new Redis(address)
   const set: AppCache['set'] = (key, value) => client.setex(key, TTL_S, JSON.stringify(value))
   const parseOrLoad = cacheAside(load, set)
   return {
@@ -98,7 +115,7 @@ function cacheAside(
 }
 
 /** Memory as the first layer, Redis as the second, and invalidations over its bus. All callers share one object. */
-async function bentocache({ redisPath, keys: maxItems }: CachePlan, load: Load): Promise<AppCache> {
+export async function bentocache(connection: RedisAddress, maxItems: number, load: Load): Promise<AppCache> {
   const { BentoCache, bentostore } = await import('bentocache')
   const { MemoryDriver, memoryDriver } = await import('bentocache/drivers/memory')
   const { redisBusDriver, redisDriver } = await import('bentocache/drivers/redis')
@@ -112,7 +129,6 @@ async function bentocache({ redisPath, keys: maxItems }: CachePlan, load: Load):
   }
 
   const memory = memoryDriver({ maxItems, serialize: false })
-  const connection = { path: redisPath }
   const store = bentostore()
     .useL1Layer({ ...memory, factory: config => new ParsingDriver(config) })
     .useL2Layer(redisDriver({ connection }))

@@ -1,6 +1,6 @@
 /** The options of `npm run bench -- app`. */
 import { totalmem } from 'node:os'
-import { commandLine, namesOption, numberOption, refuse } from '../../support/command-line.ts'
+import { commandLine, integerOption, namesOption, numberOption, refuse } from '../../support/command-line.ts'
 import { isInstalled } from '../processes.ts'
 import { CACHE_NAMES, type CacheName, needsRedis } from './caches.ts'
 
@@ -148,8 +148,7 @@ function phaseOf(text: string, defaults: PhaseSettings, mix: Mix): Phase {
 }
 
 function count(name: string, text: string, max: number): number {
-  const value = numberOption(name, text, { min: 1, max }, USAGE)
-  return Number.isInteger(value) ? value : refuse(`Expected --${name} to be a whole number, got '${text}'.\n${USAGE}`)
+  return integerOption(name, text, { min: 1, max }, USAGE)
 }
 
 function oneOf<const N extends string>(name: string, text: string, known: readonly N[]): N {
