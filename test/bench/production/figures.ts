@@ -53,6 +53,7 @@ function figuresOf(rounds: readonly Measurement[]): Row['figures'] {
     'CPU µs': rounds.map(round => round.cpuUs / (round.pagesMs.length + round.writesMs.length)),
     reads: [sumOf(rounds, round => round.reads)],
     queries: [sumOf(rounds, round => round.queries)],
+    reloads: [sumOf(rounds, round => round.reloads)],
     stale: [sumOf(rounds, round => round.staleReads)],
     failed: [sumOf(rounds, round => round.failures)]
   }
@@ -60,7 +61,6 @@ function figuresOf(rounds: readonly Measurement[]): Row['figures'] {
 
 function deployFiguresOf(rounds: readonly Measurement[]): Row['figures'] {
   return {
-    reloads: [sumOf(rounds, round => round.reloads)],
     seconds: rounds.map(round => round.tookMs / 1_000),
     'CPU seconds': rounds.map(round => round.cpuUs / 1e6)
   }

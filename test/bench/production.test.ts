@@ -1,0 +1,85 @@
+/** `npm run bench -- production`: its delay, its reloads, its options, and one tiny run of the built package. */
+import { execFile } from 'node:child_process'
+import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join, resolve } from 'node:path'
+import { promisify } from 'node:util'
+import { describe, expect, it, onTestFinished } from 'vitest'
+import { POSTGRES_BIN } from '../e2e/postgres-server.ts'
+import { isInstalled } from './processes.ts'
+import { DelayLine } from './production/delay-line.ts'
+import { CONTENDERS } from './production/options.ts'
+import { VersionLedger } from './production/version-ledger.ts'
+
+describe('the delay line', () => {
+  it('delivers in order and never early, also after it has been empty', async () => {
+    const line = new DelayLine()
+    line.delayMs = 0.7
+    const delivered: { name: string; isEarly: boolean }[] = []
+    const send = (name: string) =>
+      new Promise(resolve => {
+        const dueMs = performance.now() + line.delayMs
+        line.add(() => resolve(delivered.push({ name, isEarly: performance.now() < dueMs })))
+      })
+    await Promise.all([send('a'), send('b')])
+    await send('c')
+    expect(delivered).toEqual(['a', 'b', 'c'].map(name => ({ name, isEarly: false })))
+  })
+})
+
+describe('the version ledger', () => {
+  it('expects the highest acknowledged version, in whichever order the responses arrive', () => {
+    const ledger = new VersionLedger(1)
+    for (const version of [2, 1]) ledger.recordWrite({ id: 0, version })
+    expect(ledger.current(0)).toEqual({ id: 0, version: 2 })
+  })
+
+  it('counts a load as a reload only if the cache had held that version', () => {
+    const ledger = new VersionLedger(2)
+    ledger.recordCached([{ id: 0, version: 3 }])
+    expect(ledger.countReloads([{ id: 0, version: 3 }])).toBe(1)
+    expect(ledger.countReloads([{ id: 0, version: 4 }])).toBe(0)
+    expect(ledger.countReloads([{ id: 1, version: 0 }])).toBe(0)
+  })
+})
+
+const hasServers = isInstalled('redis-server') && POSTGRES_BIN !== undefined
+if (!hasServers) console.warn('The production benchmark is not run: install the packages redis-server and postgresql.')
+
+describe('the command', { tags: ['long'] }, () => {
+  const MAIN = resolve(import.meta.dirname, '../../dist/test/bench/main.js')
+  const bench = (...options: string[]) => promisify(execFile)(process.execPath, [MAIN, 'production', ...options])
+
+  type Row = { contender: string; medians: Record<string, number> }
+  type Case = { title: string; rows: Row[] }
+
+  it.each([
+    ['--phases warm,hot', "Unknown name 'hot' in --phases."],
+    ['--rtt 0.5,far', "Expected --rtt from 0 to 20, got 'far'."],
+    ['--members 2.5', "Expected --members to be a whole number, got '2.5'."]
+  ])('refuses %s', async (options, message) => {
+    await expect(bench(...options.split(' '))).rejects.toMatchObject({
+      code: 2,
+      stderr: expect.stringContaining(message)
+    })
+  })
+
+  it.skipIf(!hasServers)('measures every contender in every phase, and no request fails', async () => {
+    const directory = mkdtempSync(join(tmpdir(), 'production-'))
+    onTestFinished(() => rmSync(directory, { recursive: true }))
+    const file = join(directory, 'figures.json')
+    const sizes = '--members 2 --keys 20 --rate 50 --writes 0.02 --warm 0 --rounds 1 --seconds 0.3 --settle 0'
+    await bench(...sizes.split(' '), '--rtt', '2', '--json', file)
+
+    const cases: Case[] = JSON.parse(readFileSync(file, 'utf8')).sections[0].cases
+    const phases = ['cold', 'warm', 'during a rolling deploy', 'after the deploy']
+    expect(cases.map(({ title }) => title)).toEqual(phases.map(phase => `${phase}, round trip of 2 ms`))
+    for (const { title, rows } of cases) {
+      expect(rows.map(row => row.contender)).toEqual(CONTENDERS)
+      for (const { contender, medians } of rows) expect(medians['CPU µs'], `${title}: ${contender}`).toBeGreaterThan(0)
+    }
+    const [cold, , deploy] = cases as [Case, Case, Case]
+    for (const { contender, medians } of cold.rows) expect(medians.queries, contender).toBeGreaterThan(0)
+    expect(deploy.rows[0]?.medians).toMatchObject({ stale: 0, failed: 0, reloads: 0 })
+  })
+})
