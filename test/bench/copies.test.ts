@@ -26,7 +26,6 @@ describe('the callers', () => {
   it('call at a fixed rate without waiting for answers, and report failures', async () => {
     const open: (() => void)[] = []
     const load = new Load(1_000, n => {
-      if (n === 3) return undefined
       const done = n === 1 ? Promise.reject(new Error('no')) : new Promise<void>(resolve => open.push(resolve))
       return { key: `key ${n}`, done }
     })
@@ -37,9 +36,9 @@ describe('the callers', () => {
     expect(dueMs.length).toBe(open.length + 1)
     expect(tookMs.length).toBe(dueMs.length)
     const sorted = dueMs.toSorted()
-    // A call is due each millisecond. The fourth one was left out.
+    // A call is due each millisecond.
     expect((sorted[1] as number) - (sorted[0] as number)).toBeCloseTo(1, 1)
-    expect((sorted[3] as number) - (sorted[2] as number)).toBeCloseTo(2, 1)
+    expect((sorted[3] as number) - (sorted[2] as number)).toBeCloseTo(1, 1)
     expect(failures).toMatchObject([{ key: 'key 1', what: 'no' }])
   })
 })

@@ -1,5 +1,5 @@
 /**
- * `npm run bench -- copies` shows what callers notice when processes are killed, stopped or replaced, or join. The mesh has
+ * `npm run bench -- copies` shows what callers notice when processes are killed or stopped, or join. The mesh has
  * five real processes with `backups: 1` and 20,000 keys. Each figure is printed with its limit, and the exit code is 1
  * if one is missed. Reads are due at a fixed rate, and their time counts from that moment.
  *
@@ -11,17 +11,7 @@
 import { availableParallelism, loadavg } from 'node:os'
 import { type CopyMember, Crew, keysOf } from '../e2e/copies/crew.ts'
 import { inMs, type Latency, latencyText } from '../e2e/copies/figures.ts'
-import type { Failure } from '../e2e/copies/load.ts'
-import {
-  DRAIN_MS_MAX,
-  type Grown,
-  grown,
-  killed,
-  type Losses,
-  paused,
-  restarted,
-  rolled
-} from '../e2e/copies/scenarios.ts'
+import { type Grown, grown, killed, type Losses, paused, restarted } from '../e2e/copies/scenarios.ts'
 import { commandLine, exitOnSignals, namesOption, numberOption } from '../support/command-line.ts'
 import { checkLimit, reportLimits } from './bounds.ts'
 import { printLine } from './report.ts'
@@ -31,15 +21,15 @@ const MEMBERS = 5
 const KEYS = 20_000
 const STILL_MS = 6_000
 const RESTARTS = 6
-const WRITES_PER_SECOND = 50
+const DRAIN_MS_MAX = 20_000
 /** Slow enough that the move takes seconds with values of `SLOW_VALUE_BYTES`. */
 const SLOW_RATE_BYTES = 1024 ** 2
 const SLOW_VALUE_BYTES = 1_000
 /** The number of failures that are printed. */
 const EXAMPLES = 3
-const PLAN = { name: 'copies', backups: 1, backupAcks: 0, valueBytes: 100 } as const
+const PLAN = { name: 'copies', backups: 1, valueBytes: 100 } as const
 
-const PARTS = ['kill', 'pause', 'restart', 'roll', 'grow'] as const
+const PARTS = ['kill', 'pause', 'restart', 'grow'] as const
 const USAGE =
   `Known are --tries N (processes to kill, 20), --reads N (a second in each process, 300) and --only NAME[,NAME] ` +
   `(${PARTS.join(', ')}).`
@@ -61,13 +51,9 @@ function checkLosses({ failures, lost, originCalls }: Losses): void {
   checkLimit('failed reads', failures.length, 0)
   checkLimit('lost keys', lost.length, 0)
   checkLimit('origin calls', originCalls.length, 0)
-  printFailures(failures)
-  for (const lostKey of lost.slice(0, EXAMPLES)) printLine(`          lost: ${lostKey}`)
-}
-
-function printFailures(failures: readonly Failure[]): void {
   for (const { what, key, tookMs } of failures.slice(0, EXAMPLES))
     printLine(`          ${key} after ${inMs(tookMs)}: ${what}`)
+  for (const lostKey of lost.slice(0, EXAMPLES)) printLine(`          lost: ${lostKey}`)
 }
 
 function sumOf(losses: readonly Losses[]): Losses {
@@ -130,22 +116,6 @@ const measures: Record<(typeof PARTS)[number], () => Promise<void>> = {
       const restart = await restarted(crew, load, RESTARTS)
       checkLosses(restart)
       printLine(`          in sync after ${restart.syncMs.map(inMs).join(', ')}; reads: ${latencyText(restart.reads)}`)
-    }),
-  roll: () =>
-    withCrew(MEMBERS, { backupAcks: 1 }, async crew => {
-      printLine(
-        `\nroll: each of ${MEMBERS} leaves and is replaced, while the others and a client read and write (backupAcks: 1)`
-      )
-      const roll = await rolled(crew, { ...load, restMs: 500 }, WRITES_PER_SECOND)
-      checkLosses(roll)
-      checkLimit('failed writes', roll.writeFailures.length, 0)
-      checkLimit('lost acknowledged writes', roll.lostWrites.length, 0)
-      printFailures(roll.writeFailures)
-      for (const line of roll.lostWrites.slice(0, EXAMPLES)) printLine(`          ${line}`)
-      printLine(`          reads: ${latencyText(roll.reads)}; writes: ${latencyText(roll.writes)}`)
-      printLine(
-        `          drained in ${roll.drainMs.map(inMs).join(', ')}; in sync after ${roll.syncMs.map(inMs).join(', ')}`
-      )
     }),
   grow: async () => {
     await grow('without a limit', 3, {})

@@ -27,7 +27,7 @@ const members = numberOption('members', options.members, { min: 1, max: 50 }, US
 const VALUE_BYTES = 250
 /** Writes that are older than this must come back. */
 const WRITTEN_MS = 1_100
-const PLAN = { name: 'restart', backups: 1, backupAcks: 0, valueBytes: VALUE_BYTES } as const
+const PLAN = { name: 'restart', backups: 1, valueBytes: VALUE_BYTES } as const
 const FILL_ROUNDS_MAX = 10
 const ROUNDS = 5
 const CALLS = 60_000

@@ -91,10 +91,11 @@ export class Crew {
   }
 
   /**
-   * Waits until all views have the same `count` members, each has its partitions, none is syncing, and no value lacks a
+   * Waits until all views have the same members, each has its partitions, none is syncing, and no value lacks a
    * backup. Returns the time that this took.
    */
-  async untilInSync(count = this.members.length): Promise<number> {
+  async untilInSync(): Promise<number> {
+    const count = this.members.length
     const beganMs = performance.now()
     await Promise.all(this.members.map(member => member.ask('ready', 1, 1)))
     await this.#until(

@@ -6,7 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { until } from '../processes.ts'
 import { type CopyMember, Crew, keysOf } from './crew.ts'
 
-const PLAN = { name: 'joins', backups: 1, backupAcks: 0, valueBytes: 100 } as const
+const PLAN = { name: 'joins', backups: 1, valueBytes: 100 } as const
 const LEAVE_MS_MAX = 20_000
 const KEYS = keysOf(500)
 const CART = ['lamp', 'desk']

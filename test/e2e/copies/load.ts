@@ -25,7 +25,7 @@ export function machineMs(): number {
 
 export class Load {
   readonly #periodMs: number
-  readonly #call: (n: number) => { key: string; done: Promise<unknown> } | undefined
+  readonly #call: (n: number) => { key: string; done: Promise<unknown> }
   readonly #dueMs: number[] = []
   readonly #tookMs: number[] = []
   readonly #failures: Failure[] = []
@@ -34,8 +34,8 @@ export class Load {
   #begun = 0
   #timer: NodeJS.Timeout | undefined
 
-  /** `call` begins the n-th call, or returns undefined to skip it. */
-  constructor(perSecond: number, call: (n: number) => { key: string; done: Promise<unknown> } | undefined) {
+  /** `call` begins the n-th call. */
+  constructor(perSecond: number, call: (n: number) => { key: string; done: Promise<unknown> }) {
     this.#periodMs = 1_000 / perSecond
     this.#call = call
     this.#next()
@@ -60,7 +60,6 @@ export class Load {
 
   #begin(dueMs: number): void {
     const call = this.#call(this.#begun)
-    if (call === undefined) return
     const record = (what?: string): void => {
       const tookMs = machineMs() - dueMs
       this.#dueMs.push(dueMs)

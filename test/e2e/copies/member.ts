@@ -1,6 +1,6 @@
 /**
- * The program of a member in a mesh with backups. It runs the commands of its parent, for example reads and writes at a
- * fixed rate. It also reports each call of the origin to its parent.
+ * The program of a member in a mesh with backups. It runs the commands of its parent, for example reads at a fixed rate.
+ * It also reports each call of the origin to its parent.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import {
@@ -22,10 +22,7 @@ export interface CopyPlan {
   readonly name: string
   readonly dir: string
   readonly backups: number
-  readonly backupAcks: number
   readonly valueBytes: number
-  /** With 0 the member has no partitions. */
-  readonly weight?: number
   readonly transferRate?: Bytes
   readonly zone?: string
   /** The folder from which the values come back. */
@@ -60,12 +57,6 @@ export interface JoinResult {
   readonly found: Found
 }
 
-export interface Written {
-  readonly calls: Calls
-  /** For each key, the last number that was acknowledged, and the last number that was written. */
-  readonly keys: readonly { readonly key: string; readonly acked: number; readonly begun: number }[]
-}
-
 /** A message to the parent: the keys for which this process has begun to call the origin. */
 export type OriginCalls = { readonly originCalls: readonly string[] }
 
@@ -88,7 +79,6 @@ let things: LoadingCache<Thing> | undefined
 let carts: Cache<readonly string[]> | undefined
 let plan: CopyPlan | undefined
 let reading: Load | undefined
-let writing: { load: Load; keys: Map<string, { acked: number; begun: number; isOpen: boolean }> } | undefined
 let watching: NodeJS.Timeout | undefined
 const readings: Reading[] = []
 const warnings: string[] = []
@@ -135,11 +125,11 @@ function stats(): MeshStats {
 const commands = {
   async create(newPlan: CopyPlan): Promise<string> {
     plan = newPlan
-    const { dir, backups, backupAcks, valueBytes, ...options } = newPlan
+    const { dir, backups, valueBytes, ...options } = newPlan
     mesh = await createMesh({ ...options, discovery: [local({ dir })] })
     mesh.on('warning', ({ code, message }) => warnings.push(`${machineMs().toFixed(0)} ${code} ${message}`))
     // A near copy would hide that the primary and its backups have lost a value.
-    things = mesh.cache('things', { ttl: '1h', near: false, backups, backupAcks, loadConcurrency: 500, load: origin })
+    things = mesh.cache('things', { ttl: '1h', near: false, backups, loadConcurrency: 500, load: origin })
     carts = mesh.cache('carts', { ttl: '1d', near: false, backups })
     return mesh.id
   },
@@ -217,11 +207,6 @@ const commands = {
     }
     return { read: keys.length, wrong, failed }
   },
-  /** The present number of each written key, or undefined if it has no value. */
-  async numbers(keys: readonly string[]): Promise<readonly (number | undefined)[]> {
-    const found = await required(things).getMany(keys)
-    return found.map(each => each?.number)
-  },
   async startReading(keys: readonly string[], perSecond: number): Promise<void> {
     reading = new Load(perSecond, () => {
       const key = keys[Math.floor(Math.random() * keys.length)] as string
@@ -239,33 +224,6 @@ const commands = {
     const calls = await required(reading).stop()
     reading = undefined
     return calls
-  },
-  /** Writes rising numbers, one write of a key at a time. No other process writes these keys. */
-  async startWriting(names: readonly string[], perSecond: number): Promise<void> {
-    const keys = new Map(names.map(name => [name, { acked: 0, begun: 0, isOpen: false }]))
-    const load = new Load(perSecond, n => {
-      const name = names[n % names.length] as string
-      const state = keys.get(name) as { acked: number; begun: number; isOpen: boolean }
-      if (state.isOpen) return undefined
-      state.isOpen = true
-      const number = ++state.begun
-      const done = required(things)
-        .set(name, thing(name, number))
-        .then(() => {
-          state.acked = number
-        })
-        .finally(() => {
-          state.isOpen = false
-        })
-      return { key: name, done }
-    })
-    writing = { load, keys }
-  },
-  async stopWriting(): Promise<Written> {
-    const { load, keys } = required(writing)
-    const calls = await load.stop()
-    writing = undefined
-    return { calls, keys: [...keys].map(([key, { acked, begun }]) => ({ key, acked, begun })) }
   },
   /** Makes so many calls, by many callers at once. Returns the times of the reads, in milliseconds. */
   async hurry(keys: readonly string[], calls: number, readShare: number): Promise<readonly number[]> {

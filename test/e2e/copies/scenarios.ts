@@ -1,21 +1,17 @@
 /**
- * Scenarios for a mesh with backups. Members are killed, stall, are replaced one by one, or join, while all members
- * read. Each scenario returns counts and times. The tests judge the counts, and `npm run bench -- copies` also judges the
- * times.
+ * Scenarios for a mesh with backups. Members are killed, stall or join, while all members read. Each scenario returns
+ * counts and times. The tests judge the counts, and `npm run bench -- copies` also judges the times.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { placed } from '../../support/placed.ts'
 import type { CopyMember, Crew, OriginCall } from './crew.ts'
 import { failuresOf, type Latency, latencyOf, type Rate, rateOf } from './figures.ts'
 import { type Calls, type Failure, machineMs } from './load.ts'
-import type { Written } from './member.ts'
 
 /** Reads are measured for this time after the event. */
 const AFTER_MS = 2_000
 /** Reads at rest are those in this time before the event. */
 const REST_MS_MAX = 4_000
-export const DRAIN_MS_MAX = 20_000
-const KEYS_PER_WRITER = 100
 
 export interface Losses {
   readonly failures: readonly Failure[]
@@ -123,69 +119,6 @@ export interface Restarted extends Losses {
   readonly syncMs: readonly number[]
 }
 
-export interface Rolled extends Losses {
-  readonly reads: Latency
-  readonly writes: Latency
-  readonly writeFailures: readonly Failure[]
-  /** A message for each key whose last acknowledged write was lost. */
-  readonly lostWrites: readonly string[]
-  readonly drainMs: readonly number[]
-  readonly syncMs: readonly number[]
-}
-
-/** Each member leaves and is replaced, oldest first. Meanwhile the others and a member with weight 0 read and write. */
-export async function rolled(
-  crew: Crew,
-  { keys, readsPerSecond, restMs }: LoadPlan,
-  writesPerSecond: number
-): Promise<Rolled> {
-  const began = crew.originCalls.length
-  const weightless = crew.start()
-  await weightless.ask('create', { ...crew.plan, weight: 0 })
-  await crew.waitForMembers(crew.members.length + 1)
-  const [reads, written]: [Calls[], Written[]] = [[], []]
-  const [drainMs, syncMs]: [number[], number[]] = [[], []]
-  const load = async (member: CopyMember): Promise<void> => {
-    await member.ask('startReading', keys, readsPerSecond)
-    await member.ask('startWriting', ownKeysOf(member), writesPerSecond)
-  }
-  const stopLoad = async (member: CopyMember): Promise<void> => {
-    reads.push(await member.ask('stopReading'))
-    written.push(await member.ask('stopWriting'))
-  }
-  const all = [...crew.members, weightless]
-  await Promise.all(all.map(load))
-  for (const leaver of [...crew.members]) {
-    await sleep(restMs)
-    // A server takes no more requests before it leaves the mesh.
-    await stopLoad(leaver)
-    const beganMs = performance.now()
-    await leaver.ask('leave', DRAIN_MS_MAX)
-    drainMs.push(performance.now() - beganMs)
-    await crew.remove(leaver)
-    const next = await crew.add()
-    syncMs.push(await crew.untilInSync(crew.members.length + 1))
-    await load(next)
-  }
-  await Promise.all([...crew.members, weightless].map(stopLoad))
-  const lost = await lostOf(crew, keys)
-  const lostWrites = await lostWritesOf(crew, written)
-  const originCalls = crew.originCalls.slice(began)
-  await weightless.kill()
-  await crew.waitForMembers(crew.members.length)
-  return {
-    failures: failuresOf(reads),
-    writeFailures: failuresOf(written.map(each => each.calls)),
-    reads: latencyOf(reads),
-    writes: latencyOf(written.map(each => each.calls)),
-    lost,
-    lostWrites,
-    originCalls,
-    drainMs,
-    syncMs
-  }
-}
-
 export interface Grown extends Losses {
   readonly atRest: Latency
   readonly during: Latency
@@ -253,23 +186,6 @@ function measured(crew: Crew, began: number, calls: readonly Calls[], atMs: numb
 async function lostOf(crew: Crew, keys: readonly string[]): Promise<string[]> {
   const { wrong, failed } = await crew.find(keys)
   return [...wrong, ...failed]
-}
-
-function ownKeysOf(member: CopyMember): string[] {
-  return Array.from({ length: KEYS_PER_WRITER }, (_, i) => `written by ${member.pid} ${i}`)
-}
-
-async function lostWritesOf(crew: Crew, written: readonly Written[]): Promise<string[]> {
-  const all = written.flatMap(each => each.keys).filter(each => each.acked > 0)
-  const reader = crew.members[0] as CopyMember
-  const found = await reader.ask(
-    'numbers',
-    all.map(each => each.key)
-  )
-  const isLost = (acked: number, number: number | undefined): boolean => number === undefined || number < acked
-  return all.flatMap(({ key, acked }, i) =>
-    isLost(acked, found[i]) ? [`${key}: ${found[i]} found, ${acked} acknowledged`] : []
-  )
 }
 
 async function primariesOf(crew: Crew, keys: readonly string[]): Promise<string[]> {

@@ -8,7 +8,7 @@ import { failuresOf, type Latency, latencyOf } from './figures.ts'
 import { Hosts } from './hosts.ts'
 import { type Failure, machineMs } from './load.ts'
 
-const PLAN = { name: 'troubles', backups: 1, backupAcks: 0, valueBytes: 100 } as const
+const PLAN = { name: 'troubles', backups: 1, valueBytes: 100 } as const
 const SECRET = 'c2VjcmV0IG9mIHRoZSB0cm91YmxlcywgYWxzbyBub3QgcmFuZG9t'
 
 interface Kind {
