@@ -2,7 +2,7 @@
 import { describe, expect, it } from 'vitest'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
 import type { Mesh } from '../../../lib/api/mesh.ts'
-import { REFILL_DELAY_MS } from '../../../lib/cache/near-cache/refiller.ts'
+import { MOVE_DELAY_MS, REFILL_DELAY_MS } from '../../../lib/cache/near-cache/refiller.ts'
 import type { LocalMember } from '../../../lib/member/local-member.ts'
 import type { Cluster, MemberOptions } from '../../../lib/testing.ts'
 import { spyOnMessages } from '../../support/messages.ts'
@@ -178,6 +178,16 @@ it.each<[string, (t: Cluster) => unknown]>([
   expect([await localKeys(t, READER), origin.loads]).toEqual([KEYS, 0])
 })
 
+it('moves in quick succession share one refill', async () => {
+  const { t } = await withPopularKeys({ seed: 12_422, newcomer: { weight: 1 } })
+  await startNewcomer(t, MOVE_DELAY_MS - 1_000)
+  await t.until(mesh(t, 0).leave())
+  await t.run(MOVE_DELAY_MS - 1_000)
+  expect(mesh(t, READER).stats().nearRefillsTotal).toBe(0)
+  await t.run('2s')
+  expect(await localKeys(t, READER)).toEqual(KEYS)
+})
+
 it('the popular keys outlast a rolling deploy, although nobody reads during it', async () => {
   const { t, origin } = await withPopularKeys({ seed: 12_421 })
   for (const index of [READER, 0, 1, 2]) {
@@ -186,7 +196,7 @@ it('the popular keys outlast a rolling deploy, although nobody reads during it',
     await t.until(mesh(t, index).ready({ warm: 1 }))
     await t.run('2s')
   }
-  await t.run('3s')
+  await t.run(MOVE_DELAY_MS + 1_000)
   for (const index of [0, 1, 2, READER]) expect(await localKeys(t, index)).toEqual(KEYS)
   expect(origin.loads).toBe(0)
 })
