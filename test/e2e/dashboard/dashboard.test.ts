@@ -256,6 +256,15 @@ describe.skipIf(isMissing)('the dashboard', () => {
     await opened.close()
   })
 
+  it('shows how many near copies a new member has yet to fetch', async () => {
+    const sample = crowdedSample()
+    const members = sample.members.slice(0, 4).map((member, i) => ({ ...member, refilling: i === 3 ? 23_456 : 0 }))
+    const opened = await phoneWith({ ...sample, members })
+    await opened.locator('#members-ring', { hasText: 'warming' }).waitFor()
+    expect(await opened.getByText('23,456 near copies to fetch').count()).toBe(1)
+    await opened.close()
+  })
+
   it('shows who leaves and who joins', async () => {
     const [, , last] = shops
     await last?.ask('leave')

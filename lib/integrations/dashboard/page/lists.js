@@ -88,7 +88,7 @@ function newRow() {
 function memberLine({ member, why }) {
   const { ok, reasons } = member.safeToStop
   const answer = isHeard(member) ? (ok ? 'yes' : 'not now') : 'does not answer'
-  const holds = holdsText([member])
+  const holds = holdsText([member]) + refillText(member)
   return {
     id: member.id,
     name: member.isSelf ? `${member.name} (this one)` : member.name,
@@ -107,6 +107,10 @@ function hostLine({ host, members }) {
 function holdsText(members) {
   const sum = name => members.reduce((total, member) => total + member[name], 0)
   return `${shareText(sum('share'))} of the keys, ${countText(sum('records'))} values, ${bytesText(sum('memoryBytes'))}`
+}
+
+function refillText({ refilling }) {
+  return refilling > 0 ? `, ${countText(refilling)} near copies to fetch` : ''
 }
 
 /** Nothing without the option `persist`. Files always lag a little, so only seconds are told. */

@@ -225,7 +225,7 @@ function noteOf({ share, arriving, refilling, isSelf, weight }, state, letters) 
     [state === 'suspect', 'does not answer', 'silent'],
     [state === 'leaving', 'is leaving', 'leaving'],
     [arriving > 0, 'gets more keys', 'filling'],
-    [refilling > 0, `warming: ${countText(refilling)} left`, 'warming'],
+    [refilling > 0, 'is warming up', 'warming'],
     [state === 'new', 'has joined', 'new'],
     [isSelf && weight === 0, 'this dashboard', 'dashboard'],
     [share === 0, 'has no keys', 'no keys'],
