@@ -70,6 +70,7 @@ export class LeaseCalls {
   loads = 0
   steadyLoads = 0
   violation: Error | undefined
+  readonly #warmVersions = new Set<number>()
   readonly #t: Cluster
   readonly #knobs: CallKnobs
   readonly #random: Random
@@ -90,15 +91,15 @@ export class LeaseCalls {
     const { values, backupAcks } = this.#knobs
     const tags = (_: Row, key: string): string[] => (KEYS.includes(key) ? [key, TAG_OF_ALL] : [])
     const common = { ttl: '1h', version: this.#versionOf(member), values, backupAcks, tags } as const
-    const load = (key: string): Promise<Row> => this.#load(key)
+    const load = (key: string): Promise<Row> => this.#load(key, common.version)
     mesh(this.#t, member).cache<Row>('plain', common)
     mesh(this.#t, member).cache<Row, string>('loaded', { ...common, staleIfError: '1m', load })
   }
 
-  /** Loads the keys that never change, in each version. */
+  /** Loads the keys that never change, in each version that a caller uses. One that joins later may bring another. */
   async warm(): Promise<void> {
     for (const member of this.callers) await this.#cacheOf({ member, cache: 'loaded' }).getMany(STEADY_KEYS)
-    this.steadyLoads = 0
+    for (const member of this.callers) this.#warmVersions.add(this.#versionOf(member))
   }
 
   /** Makes one change, or two reads. */
@@ -120,7 +121,9 @@ export class LeaseCalls {
     const roll = this.#random.float()
     if (roll < 0.1) this.#judgeRead('getMany', target, KEYS, () => cache.getMany(KEYS))
     else if (roll < 0.25)
-      this.#judgeRead('getOrSet', target, [key], async () => [await cache.getOrSet(key, () => this.#load(key))])
+      this.#judgeRead('getOrSet', target, [key], async () => [
+        await cache.getOrSet(key, () => this.#load(key, this.#versionOf(target.member)))
+      ])
     else if (roll < 0.3) this.#judgeRead('peek', target, [key], async () => [cache.peek(key)])
     else this.#judgeRead('get', target, [key], async () => [await cache.get(key)])
   }
@@ -137,10 +140,10 @@ export class LeaseCalls {
     })
   }
 
-  async #load(key: string): Promise<Row> {
+  async #load(key: string, version: number): Promise<Row> {
     const row = this.#newRow()
     this.loads++
-    if (STEADY_KEYS.includes(key)) this.steadyLoads++
+    if (STEADY_KEYS.includes(key) && this.#warmVersions.has(version)) this.steadyLoads++
     this.fresh.exists(row.id)
     this.#t.world.note(`load ${row.id} of ${key}`)
     await this.#t.sleep(this.#random.float() * LOAD_MS_MAX)

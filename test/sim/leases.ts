@@ -32,6 +32,8 @@ const PAUSE_MS_MAX = 40
 const FAULT_PAUSE_MS_MAX = 250
 /** A write that waits for no lease takes a few round trips. */
 const WRITE_MS_MAX = LEASE_MS / 4
+/** While keys move, it may also wait for their transfer. */
+const MOVING_WRITE_MS_MAX = LEASE_MS / 2
 /** Of the reads that near copies and other members answer. The keys change far more often than in an application. */
 const NEAR_SHARE_MIN = 0.25
 
@@ -291,7 +293,7 @@ class LeaseHistory implements History {
     if (kind !== 'write' || (mayFail && !isMove(fault))) return
     const isFrozen = isAfterFault && (fault === 'freeze holder' || fault === 'suspend holder')
     const waitsUntilMs = isFrozen ? Math.max(beganMs, this.#faultBeganMs + LEASE_MS) : beganMs
-    if (endedMs > waitsUntilMs + WRITE_MS_MAX)
+    if (endedMs > waitsUntilMs + (isAfterFault && isMove(fault) ? MOVING_WRITE_MS_MAX : WRITE_MS_MAX))
       throw new Violation(
         isFrozen ? 'a frozen holder delays writes once' : 'no write waits for a lease',
         `${what} took from ${beganMs} to ${endedMs}`
