@@ -216,17 +216,15 @@ class LeaseHistory implements History {
     this.#calls.fresh.faultBegan(name => movedKeys.has(name))
   }
 
-  /** A member that waits for its refill reads all keys as soon as it has them. */
+  /** The member calls once it is ready, which is before it has its weight unless it waits for its refill. */
   async #join(isWarm: boolean): Promise<void> {
     const victim = this.#victim
     const isApplication = this.#isApplication(victim)
     this.#t.restart(victim)
     if (isApplication) this.#calls.declareCaches(victim)
-    if (isApplication && !isWarm) this.#calls.callers.add(victim)
-    await this.#callUntil(mesh(this.#t, victim).ready({ warm: isWarm ? 1 : 0 }))
-    if (!isApplication) return
-    this.#calls.callers.add(victim)
-    this.#calls.readAll(victim)
+    const ready = mesh(this.#t, victim).ready({ warm: isWarm ? 1 : 0 })
+    await this.#callUntil(ready.then(() => isApplication && this.#calls.callers.add(victim)))
+    if (isApplication) this.#calls.readAll(victim)
   }
 
   async #leave(): Promise<void> {
