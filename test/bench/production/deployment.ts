@@ -73,10 +73,13 @@ export class Deployment {
     return (this.#instances[host] as Instance).upstream
   }
 
-  /** Stores these rows in the cache. Then each process reads all of them, as it would have after a long time. */
   async fill(rows: readonly RowVersion[]): Promise<void> {
     const shareOf = (host: number) => rows.filter(({ id }) => id % this.#instances.length === host)
     await Promise.all(this.#instances.map((each, host) => ask(each, { do: 'fill', rows: shareOf(host) })))
+  }
+
+  /** Each process reads all keys, as it would have after a long time. */
+  async readAll(): Promise<void> {
     await Promise.all(this.#instances.map(each => ask(each, { do: 'readAll' })))
   }
 

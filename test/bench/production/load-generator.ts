@@ -34,7 +34,10 @@ export class LoadGenerator {
     this.#drawId = zipf(options.keys, 1, this.#random)
   }
 
-  /** Fills the cache, and then runs at full load while V8 compiles the code. */
+  /**
+   * Fills the cache, runs at full load while V8 compiles the code, and reads all keys. That comes last, because right after
+   * so many writes without a read, a near cache has backed off and keeps few copies.
+   */
   async warmUp(ms: number): Promise<void> {
     const rows = Array.from({ length: this.#options.keys }, (_, id) => this.#ledger.current(id))
     await this.#deployment.fill(rows)
@@ -45,6 +48,7 @@ export class LoadGenerator {
       while (performance.now() < untilMs) await this.#request(writeShare, emptyLog())
     }
     await Promise.all(Array.from({ length: WARM_UP_CALLERS }, sendBackToBack))
+    await this.#deployment.readAll()
   }
 
   runFor(ms: number): Promise<Measurement> {
