@@ -7,7 +7,7 @@
  *     deploy   all processes are replaced, one at a time
  *     after    10 s after the end of that deploy
  *
- *     npm run bench -- production                      three contenders at two round trips, about eight minutes
+ *     npm run bench -- production                      three contenders at two round trips, about six minutes
  *     npm run bench -- production --only cachemesh --rtt 0.5 --phases warm,deploy,after           about 90 seconds
  *
  * `production/options.ts` describes all options. The exit code is 1 if a request has failed.
