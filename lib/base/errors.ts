@@ -41,7 +41,7 @@ export const ERROR_CODES = {
     todo: 'Declare it only once. `sharedMesh` returns the existing mesh.'
   },
   ERR_MESH_LOAD: {
-    when: 'The loader failed. `cause` describes its error, in the same form whichever process ran the loader.',
+    when: 'The loader failed. `cause` describes its error, in the same form whichever process ran the loader. `member` is the id of that process.',
     retryable: true,
     todo: 'Check `cause`.'
   },

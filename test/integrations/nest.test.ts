@@ -276,7 +276,7 @@ describe('three members', () => {
   })
 
   it('get only the message of a failure whose body is too long for other callers', async () => {
-    const t = cluster(2, { seed: 1 })
+    const t = cluster(3, { seed: 1 })
     await t.run('3s')
     const fail = async () => {
       await t.sleep('20ms')
@@ -285,7 +285,7 @@ describe('three members', () => {
     const wraps = t.meshes.map(member => new MeshCacheManager(member as Mesh).wrap('coffee', fail))
     const settled = await t.until(Promise.allSettled(wraps))
     const errors = settled.map(result => (result as PromiseRejectedResult).reason as HttpException)
-    expect(errors.map(error => error.getStatus())).toEqual([500, 500])
+    expect(errors.map(error => error.getStatus())).toEqual([500, 500, 500])
     expect(errors.map(error => error.getResponse())).toContain('Internal Server Error Exception')
   })
 })

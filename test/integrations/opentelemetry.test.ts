@@ -9,6 +9,7 @@ import type { Mesh } from '../../lib/index.ts'
 import { traceWithOpenTelemetry } from '../../lib/integrations/opentelemetry.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { formed, keyOf, keysOf, mesh, products, withProducts } from '../support/scenario.ts'
+import { assumeWorkingLoaders } from '../support/working-loaders.ts'
 
 const spans = new InMemorySpanExporter()
 const provider = new BasicTracerProvider({ spanProcessors: [new SimpleSpanProcessor(spans)] })
@@ -36,6 +37,7 @@ async function meshOfTwo(load: (key: string) => Promise<string>): Promise<Cluste
 const spansNamed = (name: string) => spans.getFinishedSpans().filter(span => span.name === name)
 
 it('makes a load in another process a child of the read that needs it', async () => {
+  assumeWorkingLoaders()
   const t = await meshOfTwo(async key => {
     trace.getTracer('database').startSpan(`query ${key}`).end()
     return key

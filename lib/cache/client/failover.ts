@@ -102,7 +102,10 @@ export class Backups {
       onReply(undefined)
     }
     const terms = { timeoutMs: read.attemptMs, loadMs: read.request.definition.loadTimeoutMs * 2, onSlow }
-    const call = client.begin(peer, request, terms, reply => onReply(this.#replyOf(read, reply)))
+    const call = client.begin(peer, request, terms, reply => {
+      if (reply.type === 'lease') void read.loadUnderLease(peer, reply, 'backup').then(onReply)
+      else onReply(this.#replyOf(read, reply))
+    })
     return call
   }
 

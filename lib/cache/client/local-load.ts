@@ -137,7 +137,7 @@ export class LocalLoad extends Wait {
     if (isOver || loader === undefined) return
     const { primary, sessionVersions, topology } = this.#deps
     const seenStamp = sessionVersions.seenStamp(this.#read)
-    const localRequest = { definition, key, loader, freshness, seenStamp }
+    const localRequest = { namespace: definition.namespace, key, run: { definition, loader }, freshness, seenStamp }
     this.#withdraw = primary.loads.loadLocally(topology.self, localRequest, reply =>
       this.#loaded(this.#read.answerIn(reply, topology.self))
     )

@@ -68,6 +68,8 @@ export function isRetained(answer: Stored & { readonly from?: string }): boolean
  */
 export interface FailedLoad {
   readonly failed: LoadOutcome
+  /** The member whose loader has failed. Undefined if the load was refused for another reason. */
+  readonly failedAt: PeerId | undefined
 }
 
 /** A read under way, as the ways to its answer see it: backups and a load in this process. */
@@ -94,6 +96,8 @@ export interface OpenRead {
   inCallersContext<T>(work: (value: T) => void): (value: T) => void
   /** The answer in a reply of this member. */
   answerIn(reply: Reply, primary: PeerId): Answer | FailedLoad | undefined
+  /** Runs the loader here for the member that has granted the lease. Only a primary stores the result. */
+  loadUnderLease(grantor: PeerId, lease: MessageOf<'lease'>, role: 'primary' | 'backup'): Promise<Answer | FailedLoad>
   answered(answer: Answer | FailedLoad | undefined): void
   /** Completes the read with a stale value, if the primary or a backup has one. */
   answerIfStale(): Promise<void>
@@ -121,9 +125,9 @@ export function storedAnswer(
 
 export function answerOf(
   outcome: LoadOutcome,
-  details: Omit<Answer, 'bytes' | 'from' | 'primary' | 'stale'>
+  details: Omit<Answer, 'bytes' | 'from' | 'primary' | 'stale'> & Pick<FailedLoad, 'failedAt'>
 ): Answer | FailedLoad {
-  if (outcome.code !== 'value') return { failed: outcome }
+  if (outcome.code !== 'value') return { failed: outcome, failedAt: details.failedAt }
   const { stamp, negative, expiresAtMs, tags } = details
   return {
     bytes: outcome.bytes,

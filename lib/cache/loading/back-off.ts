@@ -5,12 +5,16 @@
  * bad row does not stop the others. The primary keeps the pause, so it holds for all members. A change of the key ends
  * it, because the cause may be gone.
  *
+ * The cause may also be one broken process. So a pause remembers where the load failed, and whether a second member has
+ * confirmed the failure.
+ *
  * Not promised: that a pause survives a move of the key. Beyond a limit, the oldest keys are forgotten.
  */
 import { LRUCache } from 'lru-cache'
 import { recordName } from '../../base/bytes.ts'
 import { isInRange, rangeOf } from '../../base/codec/keys.ts'
 import type { Clock } from '../../base/ports/runtime.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
 import type { LoadOutcome } from '../../cluster/rpc/messages.ts'
 
 /** Each key counts as this many UTF-16 units at least, besides its error. So at most 10,000 keys are remembered. */
@@ -21,17 +25,24 @@ const BACK_OFF_MS_MAX = 5_000
 /** A failure this long after the last pause counts as the first again. */
 const FORGET_AFTER_MS = 60_000
 
+export interface FailedAttempt extends LoadOutcome {
+  /** The member that ran the loader. */
+  readonly failedAt: PeerId
+  /** True if this was the second attempt, after the load had failed in another member. */
+  readonly isConfirmed: boolean
+}
+
 interface FailedKey {
   failures: number
   waitMs: number
   untilMs: number
-  last: LoadOutcome
+  last: FailedAttempt
 }
 
 export interface LoadBackoff {
   readonly failures: number
   readonly leftMs: number
-  readonly last: LoadOutcome
+  readonly last: FailedAttempt
 }
 
 export class LoadBackoffs {
@@ -51,7 +62,7 @@ export class LoadBackoffs {
     return failed === undefined || leftMs <= 0 ? undefined : { failures: failed.failures, leftMs, last: failed.last }
   }
 
-  failed(namespace: string, key: string, last: LoadOutcome, baseMs: number): void {
+  failed(namespace: string, key: string, last: FailedAttempt, baseMs: number): void {
     if (baseMs === 0) return
     const name = recordName(namespace, key)
     const nowMs = this.#clock.monotonic()

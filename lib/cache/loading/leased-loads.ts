@@ -1,8 +1,8 @@
 /**
  * Loads that this member runs under a lease of the primary. The loader is that of a caller, or the registered one if
- * the primary has none.
+ * the primary has none that works. While the primary is unreachable, a backup grants leases in its place.
  *
- * The member sends the result to the primary. Its own callers wait for that in `refresh` and `warm`, or if it is large.
+ * The member sends the result to the primary. Its own callers wait for that, except those of a small `getOrSet`.
  * The load goes on when they give up, because callers of other members may wait at the primary (PROTOCOL F5).
  */
 import { pause, within } from '../../base/async.ts'
@@ -41,7 +41,7 @@ export interface Lease {
 
 export interface LeasedResult {
   readonly result: LoadResult
-  /** Resolves when the primary has a large result, or is silent. An earlier request would overtake it. */
+  /** Resolves when the primary has the result, or is silent. Undefined if the callers need not wait for that. */
   readonly arrival: Promise<void> | undefined
 }
 
@@ -78,8 +78,10 @@ export class LeasedLoads {
         if (isStored) emitLoad(cacheEvents, target, result)
       })
       if (waitsForPrimary) await sent
-      const isLarge = roughBytes(message) > BULK_FROM_BYTES
-      return { result, arrival: isLarge ? this.#unlessSilent(primary, sent) : undefined }
+      // A `get` resolves when its value is stored, wherever it was loaded. And later requests overtake a large result.
+      const isGet = run.loader === run.definition && run.urgency === 'user'
+      const mustArrive = isGet || roughBytes(message) > BULK_FROM_BYTES
+      return { result, arrival: mustArrive ? this.#unlessSilent(primary, sent) : undefined }
     })
   }
 

@@ -2,9 +2,9 @@
  * Loads missing and stale values for their primary. It decides who runs the loader, and who waits for the result.
  *
  *   a read finds nothing ─▶ it joins the load of the key, or begins one ─▶ who runs the loader?
- *        │                                                                   ├─ this member, if it has a loader
+ *        │                                                                   ├─ this member, if its loader works
  *        │                                                                   └─ the first caller, under a lease
- *        └─ the last load has just failed ─▶ a stale value or an error, and no load
+ *        └─ the last load has just failed ─▶ a stale value, an error, or a second attempt in another process
  *   a read finds a stale value ─▶ it gets that value, and a load runs in the background
  *
  * A load that runs here goes on while a caller waits for it. Refreshes and leased loads go on without callers (PROTOCOL
@@ -17,28 +17,31 @@ import { decodeKey } from '../../base/codec/keys.ts'
 import type { Cancel } from '../../base/ports/runtime.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
 import { Signal } from '../../base/signal.ts'
-import type { LoadReason, MessageOf } from '../../cluster/rpc/messages.ts'
+import type { LoadReason, MessageOf, Reply } from '../../cluster/rpc/messages.ts'
 import type { Respond } from '../../cluster/rpc/server.ts'
 import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import type { Holders } from '../near-cache/holders.ts'
-import { LoadResults, type LoadResultsDeps, withoutValue } from './load-results.ts'
+import { LoadResults, type LoadResultsDeps, type Reader, withoutValue } from './load-results.ts'
 import type { Origin } from './origin.ts'
-import { type Loader, refused } from './run-loader.ts'
+import { type Loader, type LoadResult, type LoadRun, refused } from './run-loader.ts'
 import { doNothing, type PendingLoad, type Waiter } from './single-flight.ts'
 
 /** A holder that does not return its lease loses it this long after its load must be over. */
 const LATE_MS_MAX = 3_000
+/** What the waiters of a load without the primary get if its lease ends without a result. They start over. */
+const HOLDER_LOST: Reply = { type: 'absent' }
 
 export type LoadRequest = Omit<MessageOf<'read'>, 'keepsCopy' | 'needsBytes'>
 /** The reason for a load, by the freshness that the read asks for. */
 const REASONS = { usual: 'miss', fresh: 'miss', refresh: 'stale', warm: 'warm' } as const
 
-/** Asks for a load without the primary. The caller brings the loader. */
+/** Asks for a load without the primary. */
 interface LocalLoadRequest {
-  readonly definition: CacheDefinition
+  readonly namespace: string
   readonly key: string
-  readonly loader: Loader
+  /** What this member runs. Without it, the caller loads under a lease. */
+  readonly run: Pick<LoadRun, 'definition' | 'loader'> | undefined
   readonly freshness: LoadRequest['freshness']
   /** The highest stamp that the caller has seen in the partition. Older results do not count. */
   readonly seenStamp: number
@@ -46,7 +49,7 @@ interface LocalLoadRequest {
 
 export interface LoadsDeps
   extends LoadResultsDeps,
-    Pick<Context, 'self' | 'instanceId' | 'server' | 'links' | 'outbox' | 'catalog'> {
+    Pick<Context, 'instanceId' | 'server' | 'links' | 'outbox' | 'catalog'> {
   readonly origin: Origin
   readonly holders: Pick<Holders, 'unconfirmedOf' | 'afterConfirmed'>
 }
@@ -77,20 +80,14 @@ export class Loads {
 
   /** Waits for the load of a key, and begins one if none runs. The returned function cancels the wait. */
   join(peer: PeerId, request: LoadRequest, respond: Respond): Cancel | undefined {
-    const { singleFlight, clock, meshClock, topology } = this.#deps
+    const { singleFlight, meshClock } = this.#deps
     const { namespace, key, mode, freshness } = request
     const running = singleFlight.openLoad(namespace, key)
-    if (running === undefined) {
-      // An invalid key throws here, before anything has changed.
-      decodeKey(key)
-      if (this.#results.answerInPause(request, respond)) return undefined
-    }
-    const load =
-      running ??
-      singleFlight.begin(namespace, key, topology.partitionOf(namespace, key), REASONS[freshness], clock.monotonic())
+    const load = running ?? this.#beginUnlessPaused(peer, request, respond)
+    if (load === undefined) return undefined
     const waiter = this.#wait(load, {
       peer,
-      mode: mode === 'lease' ? 'lease' : 'load',
+      mode,
       freshness,
       sinceMs: meshClock.now(),
       respond: this.#respondTo(request, respond)
@@ -100,6 +97,23 @@ export class Loads {
     if (load.waiters.has(waiter)) waiter.respond({ type: 'waiting' })
     // The waiter may have joined another load since, and then it has another `withdraw`.
     return () => waiter.withdraw()
+  }
+
+  /** Undefined if the key is in backoff. The read has its answer then. */
+  #beginUnlessPaused(peer: PeerId, request: LoadRequest, respond: Respond): PendingLoad | undefined {
+    const { singleFlight, loadBackoffs, clock, topology } = this.#deps
+    const { namespace, key, mode, freshness } = request
+    // An invalid key throws here, before anything has changed.
+    decodeKey(key)
+    const failure = loadBackoffs.of(namespace, key)?.last
+    const isSecondAttempt =
+      failure?.isConfirmed === false &&
+      this.#results.deservesAttempt(request, { peer, mode, freshness }, failure.failedAt)
+    if (!isSecondAttempt && this.#results.answerInPause(request, respond)) return undefined
+    const partition = topology.partitionOf(namespace, key)
+    const load = singleFlight.begin(namespace, key, partition, REASONS[freshness], clock.monotonic())
+    load.firstFailedAt = failure?.failedAt
+    return load
   }
 
   #respondTo(request: LoadRequest, respond: Respond): Respond {
@@ -123,16 +137,27 @@ export class Loads {
     { namespace, key, mode }: LoadRequest,
     reason: LoadReason
   ): MessageOf<'lease'> | undefined {
-    const { singleFlight, loadBackoffs, catalog, clock, topology } = this.#deps
+    const { singleFlight, loadBackoffs, clock, topology } = this.#deps
     if (singleFlight.openLoad(namespace, key) !== undefined || loadBackoffs.of(namespace, key) !== undefined)
       return undefined
     if (mode === 'stored') return undefined
-    const definition = catalog.definition(namespace)
     const load = singleFlight.begin(namespace, key, topology.partitionOf(namespace, key), reason, clock.monotonic())
     load.background = true
-    if (mode === 'lease' || definition?.load === undefined) return this.#grant(load, peer)
+    const definition = this.loaderFor(namespace, { peer, mode })
+    if (definition === undefined) return this.#grant(load, peer)
     this.#loadHere(load, definition)
     return undefined
+  }
+
+  /**
+   * The declared loader of a cache, if this member may run it for the reader. Other processes rely on it only after it
+   * has worked here (loads.md F12). Another region has no choice, because it cannot load under a lease.
+   */
+  loaderFor(namespace: string, { peer, mode }: Pick<Reader, 'peer' | 'mode'>): CacheDefinition | undefined {
+    const { self, catalog, origin } = this.#deps
+    const definition = catalog.definition(namespace)
+    if (mode === 'lease' || definition?.load === undefined) return undefined
+    return peer === self || mode === 'region' || origin.hasWorkingLoader(namespace) ? definition : undefined
   }
 
   /**
@@ -140,11 +165,10 @@ export class Loads {
    * stored.
    */
   loadLocally(peer: PeerId, request: LocalLoadRequest, respond: Respond): Cancel | undefined {
-    const { singleFlight, clock, stats, meshClock } = this.#deps
-    const { definition, key, loader, seenStamp } = request
+    const { singleFlight, clock } = this.#deps
+    const { namespace, key, run, seenStamp } = request
     // A copy here may be older than `seenStamp`. So it never replaces a failure, and the reader asks again (PROTOCOL F6).
     const freshness = request.freshness === 'refresh' ? 'refresh' : 'fresh'
-    const { namespace } = definition
     const localResult = this.localResult(namespace, key, seenStamp)
     if (localResult !== undefined && freshness !== 'refresh') {
       respond(localResult)
@@ -155,13 +179,22 @@ export class Loads {
     const running = isShared ? latest : undefined
     if (running === undefined && this.#results.answerInPause({ namespace, key, freshness }, respond)) return undefined
     const load = running ?? singleFlight.beginLocal(namespace, key, REASONS[freshness], clock.monotonic())
-    const waiter = this.#wait(load, { peer, mode: 'load', freshness, sinceMs: 0, respond })
-    if (running === undefined) {
-      stats.loadsUnstoredTotal++
-      singleFlight.lease(load, meshClock.passingStamp(), undefined)
-      this.#runLoader(load, definition, loader)
+    const onReply = (reply: Reply): void => {
+      if (reply !== HOLDER_LOST) return respond(reply)
+      waiter.withdraw = this.loadLocally(peer, request, respond) ?? doNothing
     }
+    const waiter = this.#wait(load, { peer, mode: 'load', freshness, sinceMs: 0, respond: onReply })
+    if (running === undefined) this.#beginLocal(load, waiter, run)
+    else load.setAwaited(true)
     return () => waiter.withdraw()
+  }
+
+  #beginLocal(load: PendingLoad, waiter: Waiter, run: LocalLoadRequest['run']): void {
+    const { singleFlight, stats, meshClock } = this.#deps
+    stats.loadsUnstoredTotal++
+    if (run === undefined) return this.#leaseTo(load, waiter)
+    singleFlight.lease(load, meshClock.passingStamp(), undefined)
+    this.#runLoader(load, run.definition, run.loader)
   }
 
   /** The result of such a load that began in the last 2 s, unless the caller has seen a newer version. */
@@ -188,7 +221,7 @@ export class Loads {
   /** The holder of a lease returns the result of its load. */
   leasedLoadDone(peer: PeerId, result: MessageOf<'finishLoad'>): MessageOf<'loadFinished'> {
     const load = this.#leasedBy(peer, result)
-    const stored = load !== undefined && load.key === result.key && this.#results.finish(load, result)
+    const stored = load !== undefined && load.key === result.key && this.#finish(load, result)
     return { type: 'loadFinished', stored }
   }
 
@@ -229,14 +262,17 @@ export class Loads {
 
   /** Finds a worker for the load: a source outside of the mesh, this member, or the oldest waiter. */
   #findWorker(load: PendingLoad): void {
-    const definition = this.#deps.catalog.definition(load.namespace)
+    const { self, catalog, singleFlight } = this.#deps
     // A load without the primary has not waited for queued writes, so it may have the old row (PROTOCOL F4).
-    const mayUseLocal = definition?.writeBehind === undefined
+    const mayUseLocal = catalog.definition(load.namespace)?.writeBehind === undefined
     if (mayUseLocal && (this.#results.finishWithLocalResult(load) || this.#joinLocal(load))) return
     if (this.#askOutside(load)) return
     const [waiter] = load.waiters
-    if ((waiter?.mode ?? load.lastMode) === 'load' && definition?.load !== undefined) this.#loadHere(load, definition)
-    else if (waiter === undefined) this.#deps.singleFlight.end(load)
+    const reader = waiter ?? load.lastWaiter
+    const mayLoadHere = reader !== undefined && load.firstFailedAt !== self
+    const definition = mayLoadHere ? this.loaderFor(load.namespace, reader) : undefined
+    if (definition !== undefined) this.#loadHere(load, definition)
+    else if (waiter === undefined) singleFlight.end(load)
     else this.#leaseTo(load, waiter)
   }
 
@@ -300,8 +336,16 @@ export class Loads {
       // The load was aborted meanwhile.
       if (load.stop !== running.abort) return
       load.stop = doNothing
-      this.#results.finish(load, result)
+      this.#finish(load, result)
     })
+  }
+
+  /** Returns whether the result was stored. */
+  #finish(load: PendingLoad, result: LoadResult): boolean {
+    if (!this.#results.keepsWaitersForRetry(load, result)) return this.#results.finish(load, result)
+    load.stop()
+    this.#findNextWorker(load)
+    return false
   }
 
   #leaseTo(load: PendingLoad, waiter: Waiter): void {
@@ -314,7 +358,7 @@ export class Loads {
   #grant(load: PendingLoad, holder: PeerId): MessageOf<'lease'> {
     const { singleFlight, meshClock, clock, versions, instanceId } = this.#deps
     const { reason, namespace, key } = load
-    singleFlight.lease(load, meshClock.stamp(), holder)
+    singleFlight.lease(load, load.isLocal ? meshClock.passingStamp() : meshClock.stamp(), holder)
     this.#note(load, `leased to ${holder}, ${reason}`)
     const loadMs = versions.loadWaitMs(namespace, holder)
     load.stop = clock.after(loadMs + LATE_MS_MAX, () => this.#leaseEnded(load))
@@ -339,7 +383,9 @@ export class Loads {
     load.stop()
     this.#deps.stats.leasesLostTotal++
     this.#note(load, `lease of ${load.holder} ended without a result`)
-    this.#findNextWorker(load)
+    if (!load.isLocal) return this.#findNextWorker(load)
+    this.#deps.singleFlight.end(load)
+    for (const waiter of load.waiters) waiter.respond(HOLDER_LOST)
   }
 
   /** If the key was changed or has moved, the waiters may find a stored value. */
@@ -369,7 +415,7 @@ export class Loads {
     load.waiters.delete(waiter)
     if (load.waiters.size > 0 || singleFlight.byLease(load.stamp) !== load) return
     const goesOn = load.background || load.holder !== undefined
-    if (!goesOn) load.lastMode = waiter.mode
+    if (!goesOn) load.lastWaiter = waiter
     // The callers may have taken the stale value after `softTimeout`.
     if (this.#results.previous(load.namespace, load.key)?.stale === true) return
     if (goesOn) return load.setAwaited(false)

@@ -7,6 +7,8 @@
  *
  * Such a call takes keys for 2 ms, because the keys of one `getMany` arrive over several turns. A single missing key
  * waits that long too.
+ *
+ * It also remembers whether the declared loader of each cache works in this process (loads.md F12).
  */
 
 import { assert } from '../../base/assert.ts'
@@ -17,6 +19,7 @@ import type { LoadResultName } from '../../base/observe/cache-counters.ts'
 import type { CacheEventBus } from '../../base/observe/cache-events.ts'
 import type { Cancel } from '../../base/ports/runtime.ts'
 import { directly, type TraceContext, type Within } from '../../base/ports/tracing.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
 import type { CacheDefinition, LoadContext, LoadMany } from '../../cluster/topology/cache-definition.ts'
 import type { GatedCall, GateRefusal, OriginCall, OriginGates, Urgency } from '../origin-limit/gate.ts'
 import {
@@ -25,6 +28,7 @@ import {
   callInTime,
   chosenOf,
   failed,
+  isLoaderFailure,
   type LoadDeps,
   type LoadResult,
   type LoadRun,
@@ -58,6 +62,7 @@ export interface Running {
 }
 
 interface OriginDeps extends LoadDeps {
+  readonly self: PeerId
   readonly gates: Pick<OriginGates, 'call'>
   readonly cacheEvents: CacheEventBus
 }
@@ -66,9 +71,16 @@ export class Origin {
   readonly #deps: OriginDeps
   /** Calls of `loadMany` that still take keys. */
   readonly #openCalls: LoaderCall[] = []
+  /** The namespaces whose declared loader succeeded when it last ran here. */
+  readonly #workingLoaders = new Set<string>()
 
   constructor(deps: OriginDeps) {
     this.#deps = deps
+  }
+
+  /** Whether this member may run its loader for other members. A process that has had no traffic may be a bad release. */
+  hasWorkingLoader(namespace: string): boolean {
+    return this.#workingLoaders.has(namespace)
   }
 
   begin(run: OriginRun): Running {
@@ -88,7 +100,7 @@ export class Origin {
   }
 
   #open(run: OriginRun): LoaderCall {
-    const call = new LoaderCall(this.#deps, run)
+    const call = new LoaderCall(this.#deps, run, isWorking => this.#noteOutcome(run, isWorking))
     if (run.loader.loadMany === undefined) return call
     this.#openCalls.push(call)
     call.disarm = this.#deps.clock.after(WINDOW_MS, () => this.#close(call))
@@ -101,14 +113,21 @@ export class Origin {
     call.start()
   }
 
+  /** The loader of a `getOrSet` says nothing about the declared one. */
+  #noteOutcome({ definition, loader }: OriginRun, isWorking: boolean): void {
+    if (loader !== definition) return
+    if (isWorking) this.#workingLoaders.add(definition.namespace)
+    else this.#workingLoaders.delete(definition.namespace)
+  }
+
   /** A failure is also told here, because callers may get old values and see no error. */
   #ended({ definition, key, encodedKey, reason }: OriginRun, result: LoadResult): void {
-    const { cacheEvents, throttledLog } = this.#deps
+    const { self, cacheEvents, throttledLog } = this.#deps
     const { name: cache, namespace, counters } = definition
     const name = nameOf(result)
     counters.loadEnded(reason, name, result.loadMs)
     if (name !== 'failed' && name !== 'timeout') return
-    const error = loadErrorOf(result, definition, key)
+    const error = loadErrorOf(result, definition, key, { id: self })
     cacheEvents.tell('loadError', namespace, { key: encodedKey, error })
     throttledLog.warn({ err: error, type: `loads of ${cache}`, code: 'CACHEMESH_LOADS_FAILED' }, error.message)
   }
@@ -170,6 +189,7 @@ class LoaderCall {
   readonly #deps: OriginDeps
   readonly #definition: CacheDefinition
   readonly #loadMany: LoadMany | undefined
+  readonly #onOutcome: (isWorking: boolean) => void
   readonly #aborter = new AbortController()
   #queuedMs = 0
   #beganMs: number | undefined
@@ -177,8 +197,9 @@ class LoaderCall {
   #call: GatedCall | undefined
   disarm: Cancel = () => {}
 
-  constructor(deps: OriginDeps, { definition, loader }: OriginRun) {
+  constructor(deps: OriginDeps, { definition, loader }: OriginRun, onOutcome: (isWorking: boolean) => void) {
     this.#deps = deps
+    this.#onOutcome = onOutcome
     this.#definition = definition
     this.#loadMany = loader.loadMany
   }
@@ -222,12 +243,17 @@ class LoaderCall {
     return Math.max(0, Math.floor(waitedMs - ranMs))
   }
 
-  /** The call is aborted when no caller waits for any of its keys. */
+  /**
+   * The call is aborted when no caller waits for any of its keys. That counts against the loader: if it hangs, and
+   * callers give up before `loadTimeout`, it never fails in another way.
+   */
   abort(load: KeyLoad): void {
     if (!load.isWanted) return
     load.isWanted = false
     load.settle(ABORTED)
-    if (this.#loads.every(other => !other.isWanted)) this.#call?.abort()
+    if (this.#loads.some(other => other.isWanted)) return
+    if (this.#beganMs !== undefined) this.#onOutcome(false)
+    this.#call?.abort()
   }
 
   start(): void {
@@ -320,8 +346,17 @@ class LoaderCall {
     return 'failed'
   }
 
+  /** One value shows that the loader works, even if other keys of the call have failed. */
   #settle(resultOf: (load: KeyLoad, index: number) => LoadResult): void {
-    for (const [index, load] of this.#loads.entries()) if (load.isWanted) load.settle(resultOf(load, index))
+    let isWorking: boolean | undefined
+    for (const [index, load] of this.#loads.entries()) {
+      if (!load.isWanted) continue
+      const result = resultOf(load, index)
+      if (result.code === 'value') isWorking = true
+      else if (isLoaderFailure(result)) isWorking ??= false
+      load.settle(result)
+    }
+    if (isWorking !== undefined) this.#onOutcome(isWorking)
   }
 }
 

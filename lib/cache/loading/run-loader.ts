@@ -15,6 +15,7 @@ import { Undecodable, VALUE_BYTES_MAX } from '../../base/codec/values.ts'
 import { cutText } from '../../base/cut-text.ts'
 import { got, isMeshError, LoadError, MeshError } from '../../base/errors.ts'
 import type { ThrottledLog } from '../../base/observe/log.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
 import { ttlMs } from '../../base/units.ts'
 import type { LoadOutcome, LoadReason, PreviousValue } from '../../cluster/rpc/messages.ts'
 import type { Runtime } from '../../cluster/rpc/runtime.ts'
@@ -225,23 +226,42 @@ export function refused(code: LoadOutcome['code'], failure: string): LoadResult 
   return { code, failure, bytes: NO_BYTES, negative: false, ttlMs: 0, keep: undefined, backups: 0 }
 }
 
+/** False for a value, and for a load that the gate or a backoff has refused. */
+export function isLoaderFailure({ code }: LoadOutcome): boolean {
+  return code !== 'value' && code !== 'ERR_MESH_BACKOFF' && code !== 'ERR_MESH_OVERLOADED'
+}
+
+/** The member whose loader has failed. It has a `name` only if it is another process than that of the caller. */
+export interface FailedMember {
+  readonly id: PeerId
+  readonly name?: string | undefined
+}
+
 /**
  * The error that a caller gets for a failed load. Each caller gets a new one, so that none shares a stack or a field.
  */
-export function loadErrorOf(outcome: LoadOutcome, definition: CacheDefinition, key: Key): MeshError {
-  const detail = { cache: definition.name, key: String(key) }
+export function loadErrorOf(
+  outcome: LoadOutcome,
+  definition: CacheDefinition,
+  key: Key,
+  member: FailedMember | undefined
+): MeshError {
+  const detail = { cache: definition.name, key: String(key), member: member?.id }
+  const where = member?.name === undefined ? '' : ` in member ${member.name}`
   switch (outcome.code) {
     case 'ERR_MESH_LOAD': {
       const cause = decodeFailure(outcome.failure)
       const about = `cache '${definition.name}' failed for key '${cutText(detail.key, KEY_UNITS_MAX)}'`
-      return new LoadError(`The loader of ${about}: ${cause.message}`, cause, detail)
+      return new LoadError(`The loader of ${about}${where}: ${cause.message}`, cause, detail)
     }
     case 'ERR_MESH_BACKOFF': {
       const [message = '', encoded] = outcome.failure.split('\n', 2)
       const cause = encoded === undefined ? undefined : decodeFailure(encoded)
       return new MeshError(outcome.code, message, { ...detail, cause })
     }
-    default:
-      return new MeshError(outcome.code as Exclude<LoadOutcome['code'], 'value'>, outcome.failure, detail)
+    default: {
+      const message = where === '' ? outcome.failure : `${outcome.failure} The loader ran${where}.`
+      return new MeshError(outcome.code as Exclude<LoadOutcome['code'], 'value'>, message, detail)
+    }
   }
 }

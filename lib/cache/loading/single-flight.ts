@@ -5,6 +5,7 @@
  *   open ─▶ leased to a worker: this member or a caller
  *              ├─ the result arrives                ─▶ stored, and the waiters get it
  *              ├─ the key is changed or moves first ─▶ the waiters get the result, nothing is stored
+ *              ├─ the loader fails                  ─▶ leased once more, to a caller in another process
  *              └─ the holder is lost                ─▶ leased to the next worker
  *
  * The lease has a version, and the result is stored under it. A change of the key or the loss of the partition closes
@@ -21,8 +22,7 @@ import type { LoadReason, MessageOf, Reply } from '../../cluster/rpc/messages.ts
 
 export interface Waiter {
   readonly peer: PeerId
-  /** `load`: the registered loader may run. `lease`: only the loader of this caller may run. */
-  readonly mode: 'load' | 'lease'
+  readonly mode: MessageOf<'read'>['mode']
   readonly freshness: MessageOf<'read'>['freshness']
   /** When it joined, by the mesh clock (PROTOCOL F3). */
   readonly sinceMs: number
@@ -58,8 +58,10 @@ export class PendingLoad {
   readonly staleTags: string[] = []
   /** False if the key was changed or has moved. */
   isOpen = true
-  /** The mode of the last waiter that has left. It says who loads, if another region answers only after that. */
-  lastMode: Waiter['mode'] | undefined
+  /** The last waiter that has left. It decides who loads, if another region answers only after that. */
+  lastWaiter: Waiter | undefined
+  /** The member in which the first attempt has failed. Undefined unless this is the second attempt (loads.md F6). */
+  firstFailedAt: PeerId | undefined
   /** Stops the timer of the lease, the loader, or the wait for another load. */
   stop: () => void = doNothing
   /** See `Running.setAwaited`. */

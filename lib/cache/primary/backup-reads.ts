@@ -1,14 +1,14 @@
 /**
  * Answers reads from the copies that this member keeps as a backup (PROTOCOL Q2).
  *
- * A backup only answers. It begins no refresh, grants no lease and stores no load, because the primary decides about
- * that. If the primary cannot be reached, a backup may load a missing value for all callers. They share the load, and
- * its result for two seconds. If this member becomes primary, it uses that result or joins the load (PROTOCOL F4).
+ * A backup begins no refresh and stores no load, because the primary decides about that. If the primary cannot be
+ * reached, a backup coordinates one load of a missing value for all callers: it runs its own loader, or grants the first
+ * caller a lease (loads.md F12). They share the load, and its result for two seconds. If this member becomes primary, it
+ * uses that result or joins the load (loads.md F4).
  */
 import { decodeKey } from '../../base/codec/keys.ts'
 import type { Cancel } from '../../base/ports/runtime.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
-import { CallFailed } from '../../cluster/rpc/client.ts'
 import type { MessageOf } from '../../cluster/rpc/messages.ts'
 import type { Respond } from '../../cluster/rpc/server.ts'
 import type { Context } from '../../cluster/topology/context.ts'
@@ -18,8 +18,7 @@ import type { Store } from '../../store/store.ts'
 import { isGoodEnough, storedReply } from '../loading/load-results.ts'
 import type { Primary } from './primary.ts'
 
-export interface BackupReadsDeps
-  extends Pick<Context, 'meshClock' | 'client' | 'server' | 'topology' | 'catalog' | 'versions'> {
+export interface BackupReadsDeps extends Pick<Context, 'meshClock' | 'server'> {
   readonly store: Store
   readonly primary: Primary
   readonly partitions: Pick<Partitions, 'copiedUpTo' | 'isCopyUsable'>
@@ -54,34 +53,17 @@ export class BackupReads {
   }
 
   #read(peer: PeerId, request: BackupRead, respond: Respond): Cancel | undefined {
-    const { catalog, versions, topology, primary } = this.#deps
     const found = this.hitFor(request)
-    if (found === undefined && request.mayLoad && request.mode === 'load') {
-      const definition = catalog.definition(request.namespace)
-      if (definition?.load !== undefined) {
-        // An invalid key throws here, before anything has changed.
-        decodeKey(request.key)
-        respond({ type: 'waiting' })
-        return primary.loads.loadLocally(peer, { ...request, definition, loader: definition }, respond)
-      }
-      // A member that has not declared the cache leaves the load to one with a loader.
-      const loaders = definition === undefined ? versions.loadersOf(request.namespace) : []
-      const loader = loaders.find(id => topology.isHealthy(id))
-      if (loader !== undefined) return this.#loadAt(loader, request, respond)
+    if (found !== undefined || !request.mayLoad || request.mode !== 'load') {
+      respond(found ?? { type: 'absent' })
+      return undefined
     }
-    respond(found ?? { type: 'absent' })
-    return undefined
-  }
-
-  /** That member loads for all callers. If it does not answer, each caller loads. */
-  #loadAt(loader: PeerId, request: BackupRead, respond: Respond): Cancel {
-    const { client, versions } = this.#deps
+    const { loads } = this.#deps.primary
+    // An invalid key throws here, before anything has changed.
+    decodeKey(request.key)
     respond({ type: 'waiting' })
-    const loadMs = versions.loadWaitMs(request.namespace, loader)
-    const limits = { timeoutMs: client.answersWithinMs(loader), loadMs }
-    const call = client.begin(loader, request, limits, reply =>
-      respond(reply instanceof CallFailed ? { type: 'absent' } : reply)
-    )
-    return () => client.cancel(call)
+    const definition = loads.loaderFor(request.namespace, { peer, mode: 'load' })
+    const run = definition && { definition, loader: definition }
+    return loads.loadLocally(peer, { ...request, run }, respond)
   }
 }

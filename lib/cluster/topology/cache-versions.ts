@@ -120,11 +120,6 @@ export class CacheVersions {
     return this.#declared.get(namespace)?.members.get(member)?.hasWriter === true
   }
 
-  /** The members that can load a value of this cache. */
-  loadersOf(namespace: string): readonly PeerId[] {
-    return this.membersThat(namespace, cache => cache.hasLoader)
-  }
-
   /** The present members whose declaration of this version passes the test. */
   membersThat(namespace: string, test: (cache: DeclaredCache) => boolean): readonly PeerId[] {
     return [...(this.#declared.get(namespace)?.members ?? [])].filter(([, cache]) => test(cache)).map(([id]) => id)

@@ -88,7 +88,7 @@ export function readFor(
   respond: Respond
 ): Cancel | undefined {
   const { self, client, server, topology } = deps
-  const mode = mayLoad ? 'load' : 'stored'
+  const mode = mayLoad ? 'region' : 'stored'
   const read = { type: 'read', namespace, key, mode, freshness: 'fresh', keepsCopy: false, needsBytes: true } as const
   const primary = topology.primaryOfKey(namespace, key)
   const onReply = (reply: Reply | CallFailed): void => {

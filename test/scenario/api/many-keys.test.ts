@@ -3,6 +3,7 @@ import { describe, expect, it } from 'vitest'
 import type { LoadingCache } from '../../../lib/api/cache.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { errorOf, keyOf, keysOf, mesh, products, times, watch, withProducts } from '../../support/scenario.ts'
+import { assumeWorkingLoaders } from '../../support/working-loaders.ts'
 
 const keys = (count: number, name = 'key') => times(count, i => `${name} ${i}`)
 const entries = (of: readonly string[], value: unknown = 'v') => of.map(key => [key, value] as const)
@@ -49,6 +50,7 @@ describe('getMany', () => {
   })
 
   it('still loads missing keys together if it has maxBytes and a large value', async () => {
+    assumeWorkingLoaders()
     const { t, cache } = await withOrigin(9703, { loadMany: async missing => [...missing] })
     await t.until(cache.set(keyOf(t, 1), new Uint8Array(100_000)))
     await t.until(cache.getMany([keyOf(t, 1), ...keys(100, 'missing')], { maxBytes: '1mb' }))

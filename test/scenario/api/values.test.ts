@@ -13,6 +13,7 @@ import {
   times,
   withProducts
 } from '../../support/scenario.ts'
+import { assumeWorkingLoaders } from '../../support/working-loaders.ts'
 
 describe('values', () => {
   it('come back unchanged in every member, even if they are falsy', async () => {
@@ -70,6 +71,7 @@ describe('values', () => {
   })
 
   it('over maxValueBytes are returned from a loader, but not stored', async () => {
+    assumeWorkingLoaders()
     let calls = 0
     const t = await formed(3, {
       seed: 405,

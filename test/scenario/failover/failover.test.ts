@@ -3,6 +3,7 @@ import type { Mesh } from '../../../lib/api/mesh.ts'
 import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
 import { copy, keysHeldBy, loseLinksTo, storesOf, withoutStreams } from '../../support/copied.ts'
 import { errorOf, formed, mesh, products, times, watch } from '../../support/scenario.ts'
+import { assumeWorkingLoaders } from '../../support/working-loaders.ts'
 
 withoutStreams()
 
@@ -184,6 +185,7 @@ describe('a read with a loader', () => {
   })
 
   it('shares one load at the last backup if no backup has a value', async () => {
+    assumeWorkingLoaders()
     const { t, get, calls } = await meshWithLoader(322, [])
     loseLinksTo(t, 0)
     await t.run(5)

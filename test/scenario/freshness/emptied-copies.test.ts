@@ -8,6 +8,7 @@ import { READ_LEASE_MS_MAX } from '../../../lib/cache/near-cache/holders.ts'
 import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
 import { entryOf, hold, sourceOf } from '../../support/near.ts'
 import { keyOf, keysOf, mesh, products, times, watch, weighing, withProducts } from '../../support/scenario.ts'
+import { assumeWorkingLoaders } from '../../support/working-loaders.ts'
 
 const PRIMARY = 0
 const WRITER = 1
@@ -21,6 +22,7 @@ async function startMesh(
   o: Partial<ClusterOptions> = {},
   cache: Partial<CacheOptions<unknown, string>> = {}
 ) {
+  assumeWorkingLoaders()
   let loads = 0
   const load = async (): Promise<string> => {
     const row = `row ${++loads}`

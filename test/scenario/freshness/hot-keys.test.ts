@@ -7,6 +7,7 @@ import type { Cache } from '../../../lib/api/cache.ts'
 import { COUNTERS_MAX } from '../../../lib/cache/near-cache/hot-keys.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { mesh, products, times, weighing, withProducts } from '../../support/scenario.ts'
+import { assumeWorkingLoaders } from '../../support/working-loaders.ts'
 
 const READS_PER_SECOND = 250
 
@@ -15,6 +16,7 @@ const get: Call = cache => cache.get('k')
 
 /** Member 0 is the primary of all keys. `rates` collects its `hot` events. */
 async function startMesh(seed: number, cache: { near?: boolean } = {}) {
+  assumeWorkingLoaders()
   const t = await withProducts(3, seed, { load: () => 'row', ...cache }, { options: weighing([1, 0, 0]) })
   const rates: number[] = []
   products(t, 0).on('hot', ({ perSecond }) => void rates.push(perSecond))

@@ -4,6 +4,7 @@ import type { CacheOptions } from '../../../lib/api/cache-options.ts'
 import type { LoadContext } from '../../../lib/cluster/topology/cache-definition.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { errorOf, formed, keyOf, mesh, products, times, watch, withProducts } from '../../support/scenario.ts'
+import { assumeWorkingLoaders } from '../../support/working-loaders.ts'
 
 type Options = Partial<CacheOptions<unknown, string>>
 
@@ -246,6 +247,7 @@ describe('softTimeout', () => {
   })
 
   it('leaves no call open, however long the load takes', async () => {
+    assumeWorkingLoaders()
     const { t, origin, get, key } = await startMesh(919, { staleIfError: '1m', softTimeout: '50ms' })
     await get(key)
     await t.run('11s')
@@ -280,6 +282,7 @@ describe('a refresh before the expiry', () => {
   })
 
   it('waits for the last part of the new TTL after a touch', async () => {
+    assumeWorkingLoaders()
     const { t, origin, get, key } = await startMesh(922, { ttl: '1h', refreshAhead: 0.2, near: false })
     await get(key)
     await t.until(products(t, 1).touch(key, '10s'))

@@ -11,6 +11,7 @@ import {
   type Change,
   type Damage,
   declareCaches,
+  declareProducts,
   describeCall,
   describeDamage,
   Workload,
@@ -56,6 +57,7 @@ const LOAD_MS_MAX = 200
 const ROWS: readonly Row[] = [
   { fault: 'Rolling deploy', inject: deploy, waitMsMax: 100 },
   { fault: 'A process crashes', inject: crash, isQuick: true, mayRemain: wasNotReplicated, waitMsMax: 1_000 },
+  { fault: 'A process has a broken loader', inject: releaseBrokenLoader, waitMsMax: 100 },
   {
     fault: 'A machine is lost',
     inject: loseMachine,
@@ -188,6 +190,14 @@ async function crash(t: Cluster, app: Workload): Promise<void> {
   app.takeOut(0)
   t.crash(0)
   await t.run('1s')
+}
+
+async function releaseBrokenLoader(t: Cluster, app: Workload): Promise<void> {
+  app.takeOut(0)
+  await t.until(mesh(t, 0).leave())
+  t.restart(0)
+  declareProducts(mesh(t, 0), () => Promise.reject(new Error('column "colour" does not exist')))
+  await t.run('10s')
 }
 
 async function loseMachine(t: Cluster, app: Workload): Promise<void> {

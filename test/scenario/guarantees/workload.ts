@@ -81,7 +81,11 @@ export interface WrongRead extends Damage {
 
 export function declareCaches(member: Mesh): void {
   for (const [name, options] of Object.entries(CACHES)) member.cache(name, { ...options, regions: 'copy' })
-  member.cache('products', { ttl: '5s', load: (id: string) => id })
+  declareProducts(member, id => id)
+}
+
+export function declareProducts(member: Mesh, load: (id: string) => unknown): void {
+  member.cache('products', { ttl: '5s', load })
 }
 
 export class Workload {

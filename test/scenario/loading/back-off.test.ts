@@ -40,9 +40,9 @@ describe('a key whose load has failed', () => {
         retryable: true,
         cause: { message: 'down', code: 'E_DOWN' }
       })
-      expect(error.message).toMatch(/The last load of this key failed \(down\), so no member loads it for \d+ ms/)
+      expect(error.message).toMatch(/The last 2 loads of this key failed \(down\), so no member loads it for \d+ ms/)
     }
-    expect(origin.calls).toHaveLength(1)
+    expect(origin.calls).toHaveLength(2)
     expect(mesh(t, 0).stats().loadsBackedOffTotal).toBeGreaterThanOrEqual(3)
   })
 
@@ -67,12 +67,14 @@ describe('a key whose load has failed', () => {
   it('is not loaded by callers with their own loader either, until the pause is over', async () => {
     const { t, key, cache } = await startFailing(954, { errorBackoff: '1s' })
     const failingLoader = () => Promise.reject(new Error('own'))
-    expect((await errorOf(t, cache(1).getOrSet(key, failingLoader))).code).toBe('ERR_MESH_LOAD')
-    // The primary hears of the failure a moment after the caller.
-    await t.run('10ms')
+    for (const by of [0, 1]) {
+      expect((await errorOf(t, cache(by).getOrSet(key, failingLoader))).code).toBe('ERR_MESH_LOAD')
+      // The primary receives the failure a moment after the caller.
+      await t.run('10ms')
+    }
     const second = cache(2).getOrSet(key, () => 'row')
     expect((await errorOf(t, second)).code).toBe('ERR_MESH_BACKOFF')
-    await t.run('1s')
+    await t.run('2s')
     expect(await t.until(cache(2).getOrSet(key, () => 'row'))).toBe('row')
   })
 

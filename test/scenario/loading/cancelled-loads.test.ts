@@ -2,6 +2,7 @@ import { describe, expect, it } from 'vitest'
 import type { LoadContext } from '../../../lib/cluster/topology/cache-definition.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { keyOf, mesh, products, watch, withProducts } from '../../support/scenario.ts'
+import { assumeWorkingLoaders } from '../../support/working-loaders.ts'
 
 /** An origin whose loads settle when the test answers them, or when their signal aborts. */
 class SlowOrigin {
@@ -27,6 +28,7 @@ class SlowOrigin {
 
 /** Starts callers in several members that wait for one load, at member 0 or under its lease. Each can give up. */
 async function startWaiting(seed: number, members: readonly number[], { isLeased = false } = {}) {
+  assumeWorkingLoaders()
   const origin = new SlowOrigin()
   const t: Cluster = await withProducts(3, seed, isLeased ? { ttl: '1h' } : { ttl: '1h', load: origin.load as never })
   const key = keyOf(t, 0)

@@ -4,6 +4,7 @@ import { Client } from '../../../lib/cluster/rpc/client.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { plant } from '../../support/plant.ts'
 import { errorOf, keysOf, products, watch, withProducts } from '../../support/scenario.ts'
+import { assumeWorkingLoaders } from '../../support/working-loaders.ts'
 
 /** The origin takes 100 ms. `reads` has the types of all read requests, and `batches` the keys of each `loadMany`. */
 async function withOrigin(o: { hasLoadMany?: boolean; loadConcurrency?: number } = {}) {
@@ -45,6 +46,7 @@ it('sends one request to the primary if it has no loader', async () => {
 })
 
 it('still makes one call of loadMany at each primary', async () => {
+  assumeWorkingLoaders()
   const { t, reads, batches, cache } = await withOrigin({ hasLoadMany: true })
   const [first, second] = [keysOf(t, 1, 2), keysOf(t, 2, 2)]
   await t.until(cache.getMany([...first, ...second]))

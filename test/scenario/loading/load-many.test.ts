@@ -14,6 +14,7 @@ import {
   watch,
   withProducts
 } from '../../support/scenario.ts'
+import { assumeWorkingLoaders } from '../../support/working-loaders.ts'
 
 type LoadMany = (keys: readonly string[], context: LoadManyContext<string>) => unknown
 
@@ -49,6 +50,7 @@ const KEYS = times(500, i => `k${i}`)
 
 describe('keys that are loaded together', () => {
   it('need one call of `loadMany` at each primary, and are stored there', async () => {
+    assumeWorkingLoaders()
     const { t, calls, singleLoads, cache } = await meshWithLoadMany(960)
     expect(await t.until(cache(1).getMany(KEYS))).toEqual(KEYS.map(key => `many ${key}`))
     expect([calls.length, singleLoads()]).toEqual([3, 0])
@@ -118,6 +120,7 @@ describe('keys that are loaded together', () => {
   })
 
   it('are aborted only when no caller waits for any of them', async () => {
+    assumeWorkingLoaders()
     const signals: AbortSignal[] = []
     const { t, cache } = await meshWithLoadMany(964, async (keys, { signal }) => {
       signals.push(signal)

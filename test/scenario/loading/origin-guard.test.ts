@@ -241,8 +241,8 @@ describe('an origin that is down', () => {
     const before = origin.beganMs.length
     await t.until(mesh(t, 3).leave())
     await t.until(Promise.allSettled(keys.map(key => mesh(t, 1).cache(cache).get(key))))
-    // The next coordinator begins to count anew.
-    expect(origin.beganMs.length - before).toBeLessThanOrEqual(CAP)
+    // The next coordinator counts from zero, and each failure before the tenth frees a permit.
+    expect(origin.beganMs.length - before).toBeLessThan(CAP + 10)
   })
 })
 

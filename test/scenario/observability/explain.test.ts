@@ -1,8 +1,10 @@
 import { describe, expect, it } from 'vitest'
 import { errorOf, formed, keyOf, mesh, products, watch, withProducts } from '../../support/scenario.ts'
+import { assumeWorkingLoaders } from '../../support/working-loaders.ts'
 
 describe('explain', () => {
   it('shows a key before, during and after its load, after a failure and after a delete', async () => {
+    assumeWorkingLoaders()
     const origin = { down: false }
     const t = await withProducts(3, 990, {
       ttl: '10s',

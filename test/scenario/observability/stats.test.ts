@@ -2,8 +2,10 @@ import { expect, it } from 'vitest'
 import { Stats } from '../../../lib/base/observe/stats.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { formed, keyOf, mesh, products, times, withProducts } from '../../support/scenario.ts'
+import { assumeWorkingLoaders } from '../../support/working-loaders.ts'
 
 it('each read is counted once, by the source of its answer', async () => {
+  assumeWorkingLoaders()
   const t = await withProducts(3, 900, { load: (id: string) => id })
   const keys = [0, 1, 2].map(primary => keyOf(t, primary))
   const cache = mesh(t, 1).cache('products')
@@ -21,6 +23,7 @@ it('each read is counted once, by the source of its answer', async () => {
 })
 
 it('loads, writes, deletes and records are counted at the member where they happen', async () => {
+  assumeWorkingLoaders()
   const t = await withProducts(3, 901, { load: (id: string) => id })
   const [firstKey, secondKey] = [keyOf(t, 0), keyOf(t, 1)]
   await t.until(products(t, 2).get(firstKey))

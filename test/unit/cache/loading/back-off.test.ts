@@ -8,7 +8,13 @@ it.each([
   ['8 MB of errors', 500, 7_600]
 ])('failed loads are remembered for at most %s, and the oldest are forgotten first', (_, keysMax, length) => {
   const loadBackoffs = new LoadBackoffs(new ManualClock())
-  const last = { code: 'ERR_MESH_LOAD', bytes: new Uint8Array(0), failure: 'x'.repeat(length) } as const
+  const last = {
+    code: 'ERR_MESH_LOAD',
+    bytes: new Uint8Array(0),
+    failure: 'x'.repeat(length),
+    failedAt: 'a',
+    isConfirmed: false
+  } as const
   const fail = (key: string): void => loadBackoffs.failed('n', key, last, 100)
   for (let i = 0; i < keysMax; i++) fail(`k${i}`)
   fail('k0')
@@ -20,7 +26,13 @@ it.each([
 
 it('long keys count with their length', () => {
   const loadBackoffs = new LoadBackoffs(new ManualClock())
-  const last = { code: 'ERR_MESH_LOAD', bytes: new Uint8Array(0), failure: 'no' } as const
+  const last = {
+    code: 'ERR_MESH_LOAD',
+    bytes: new Uint8Array(0),
+    failure: 'no',
+    failedAt: 'a',
+    isConfirmed: false
+  } as const
   const keys = Array.from({ length: 1_000 }, (_, i) => String(i).padEnd(8_000))
   for (const key of keys) loadBackoffs.failed('n', key, last, 100)
   expect(keys.filter(key => loadBackoffs.of('n', key) !== undefined).length).toBe(499)
@@ -29,7 +41,13 @@ it('long keys count with their length', () => {
 it('a clear forgets old failures of all caches, so the next one need not look at them', () => {
   const clock = new ManualClock()
   const loadBackoffs = new LoadBackoffs(clock)
-  const last = { code: 'ERR_MESH_LOAD', bytes: new Uint8Array(0), failure: 'no' } as const
+  const last = {
+    code: 'ERR_MESH_LOAD',
+    bytes: new Uint8Array(0),
+    failure: 'no',
+    failedAt: 'a',
+    isConfirmed: false
+  } as const
   const set = vi.spyOn(LRUCache.prototype, 'set')
   loadBackoffs.failed('n', 'old', last, 100)
   const [table] = set.mock.contexts

@@ -7,7 +7,15 @@ import { record } from '../../../support/member-record.ts'
 import { READ } from './read-request.ts'
 
 /** Frames that a member must refuse. `test/property/fuzz` sends random frames, and each message with random fields. */
-const KEPT = { negative: false, stamp: 1, expiresAtMs: 1, tags: new Uint8Array(), loadMs: 1, readLease: undefined }
+const KEPT = {
+  negative: false,
+  stamp: 1,
+  expiresAtMs: 1,
+  tags: new Uint8Array(),
+  loadMs: 1,
+  readLease: undefined,
+  failedAt: undefined
+}
 
 function frameOf(messages: readonly Message[], head = { clockMs: 1, viewHash: 2 }): Uint8Array {
   const builder = new FrameBuilder()
