@@ -578,6 +578,65 @@ describe('the owner of a table cannot run code as the role that ran the setup', 
   })
 })
 
+describe('the follower', () => {
+  /** Shadows all built-in operators, and the functions, types and tables with these names. Using any of them fails. */
+  const shadowsOf = (names: readonly string[]) => `DO $$
+    DECLARE
+      names name[] := '{${names.join()}}';
+      found record;
+    BEGIN
+      FOR found IN SELECT oid, proname FROM pg_proc WHERE pronamespace = 'pg_catalog'::regnamespace AND prokind IN ('f', 'a')
+        AND proname = ANY (names)
+      LOOP
+        EXECUTE format('CREATE FUNCTION shadows.%I(%s) RETURNS bool LANGUAGE internal AS ''boolin''',
+          found.proname, (SELECT oidvectortypes(proargtypes) FROM pg_proc WHERE oid = found.oid));
+      END LOOP;
+      FOR found IN SELECT oid, oprname, oprleft::regtype, oprright::regtype FROM pg_operator WHERE oprleft <> 0 LOOP
+        EXECUTE format('CREATE FUNCTION shadows.operator_%s(%s, %s) RETURNS bool LANGUAGE internal AS ''boolin''',
+          found.oid, found.oprleft, found.oprright);
+        EXECUTE format('CREATE OPERATOR shadows.%s (FUNCTION = shadows.operator_%s, LEFTARG = %s, RIGHTARG = %s)',
+          found.oprname, found.oid, found.oprleft, found.oprright);
+      END LOOP;
+      FOR found IN SELECT typname FROM pg_type WHERE typnamespace = 'pg_catalog'::regnamespace AND typname = ANY (names) LOOP
+        EXECUTE format('CREATE TABLE shadows.%I ()', found.typname);
+      END LOOP;
+      REVOKE ALL ON ALL FUNCTIONS IN SCHEMA shadows FROM PUBLIC;
+    END $$`
+
+  /** Runs each query of the follower, and returns the keys of the changes that it has read. */
+  async function runQueries(connection: Connection): Promise<unknown[]> {
+    const sources = (await triggersOf(connection, ['products'])).map(({ source }) => source)
+    const since = await placeNow(connection)
+    await database.exec("INSERT INTO products VALUES ('sofa', 'Sofa', 'wood')")
+    const keys: unknown[] = []
+    const place = await readChanges(connection, since, sources, {
+      onChanges: async changes => void keys.push(...changes.map(change => change.new_key)),
+      onBulk: async () => {}
+    })
+    await removeChanges(connection, place ?? since)
+    return keys
+  }
+
+  it('resolves no built-in name through the search path, and changes no setting', { tags: ['long'] }, async () => {
+    await setUp(['products'])
+    const query = vi.fn((sql: string, params: never) => database.query<object>(sql, params))
+    const connection = await Connection.open(() => ({ query }))
+    await runQueries(connection)
+    const names = query.mock.calls.flatMap(([sql]) => sql.match(/\b[a-z]\w*/g) ?? [])
+    await database.exec(`DELETE FROM products; CREATE SCHEMA shadows; ${shadowsOf(names)}`)
+    await database.exec(`CREATE ROLE follower; GRANT USAGE ON SCHEMA shadows, cachemesh TO follower;
+      GRANT ALL ON products, cachemesh.changes TO follower; SET ROLE follower; SET search_path = shadows, pg_catalog, public`)
+    try {
+      const settings = await database.query('SHOW ALL')
+      expect(await runQueries(connection)).toEqual([['sofa']])
+      expect(await database.query('SHOW ALL')).toEqual(settings)
+    } finally {
+      await database.exec('RESET ROLE; RESET search_path')
+      await database.exec('DROP SCHEMA shadows CASCADE; DROP OWNED BY follower; DROP ROLE follower')
+    }
+  })
+})
+
 describe('followPostgres refuses', () => {
   const refusal = async (work: Promise<unknown>) => String(await work.catch(error => error))
 

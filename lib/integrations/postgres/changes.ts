@@ -15,6 +15,7 @@
  * The changes of each table are counted first. A table with too many is not read at all: its caches are cleared, so that
  * later changes do not wait behind a bulk update. The index begins with the table, so skipping them is cheap.
  */
+import { EQ, GE, GT, LT, parameter } from './catalog.ts'
 import type { Connection } from './connection.ts'
 
 /** Changes that one query returns. It bounds the memory of the reader, and the calls that it makes at once. */
@@ -72,49 +73,64 @@ interface Span extends Range {
   readonly afterId: string
 }
 
-/** A change with the index of its span. */
+/** A change with the position of its span, counted from 1. */
 type Found = Change & { readonly span: number }
 
 // An answer is one JSON string, because the clients turn other types into different values.
-const AT = `'at', extract(epoch FROM clock_timestamp())`
+const AT = `'at', extract(epoch FROM pg_catalog.clock_timestamp())`
 
-const NOW = `SELECT json_build_object(${AT}, 'snapshot', pg_current_snapshot()::text)::text AS answer`
+const NOW = `SELECT pg_catalog.json_build_object(
+  ${AT}, 'snapshot', pg_catalog.pg_current_snapshot()::pg_catalog.text
+)::pg_catalog.text AS answer`
 
 /** It stops counting at the limit. With ORDER BY and outdated statistics, PostgreSQL would first sort all changes. */
-const COUNT = `SELECT json_build_object(${AT}, 'counts', (
-  SELECT json_agg((SELECT count(*) FROM (
-    SELECT FROM unnest($2::text::xid8[], $3::text::xid8[]) ranges (first_xid, end_xid), LATERAL (
-      SELECT FROM cachemesh.changes WHERE source = name AND xid >= first_xid AND xid < end_xid LIMIT ${CHANGES_MAX + 1}
+const COUNT = `SELECT pg_catalog.json_build_object(${AT}, 'counts', (
+  SELECT pg_catalog.json_agg((SELECT pg_catalog.count(*) FROM (
+    SELECT FROM ROWS FROM (
+      pg_catalog.unnest(${parameter(2, 'xid8[]')}),
+      pg_catalog.unnest(${parameter(3, 'xid8[]')})
+    ) ranges (first_xid, end_xid), LATERAL (
+      SELECT FROM cachemesh.changes WHERE source ${EQ} name AND xid ${GE} first_xid AND xid ${LT} end_xid
+      LIMIT ${CHANGES_MAX + 1}
     ) found LIMIT ${CHANGES_MAX + 1}
-  ) capped) ORDER BY position) FROM unnest($1::text::text[]) WITH ORDINALITY sources (name, position)
-))::text AS answer`
+  ) capped) ORDER BY position)
+  FROM pg_catalog.unnest(${parameter(1, 'text[]')}) WITH ORDINALITY sources (name, position)
+))::pg_catalog.text AS answer`
 
-const READ = `SELECT json_build_object(${AT}, 'changes', (
-  SELECT coalesce(json_agg(change ORDER BY span, xid, id::bigint), '[]') FROM (
-    SELECT position - 1 AS span, xid, id::text, source, old_key, new_key, old_row, new_row
-    FROM unnest($1::text::text[], $2::text::xid8[], $3::text::bigint[], $4::text::xid8[])
-      WITH ORDINALITY spans (name, first_xid, after_id, end_xid, position), LATERAL (
-      SELECT * FROM cachemesh.changes WHERE source = name AND (xid, id) > (first_xid, after_id) AND xid < end_xid
+const READ = `SELECT pg_catalog.json_build_object(${AT}, 'changes', (
+  SELECT coalesce(pg_catalog.json_agg(change ORDER BY span, xid, id::pg_catalog.int8), '[]') FROM (
+    SELECT position AS span, xid, id::pg_catalog.text, source, old_key, new_key, old_row, new_row
+    FROM ROWS FROM (
+      pg_catalog.unnest(${parameter(1, 'text[]')}),
+      pg_catalog.unnest(${parameter(2, 'xid8[]')}),
+      pg_catalog.unnest(${parameter(3, 'int8[]')}),
+      pg_catalog.unnest(${parameter(4, 'xid8[]')})
+    ) WITH ORDINALITY spans (name, first_xid, after_id, end_xid, position), LATERAL (
+      SELECT * FROM cachemesh.changes
+      WHERE source ${EQ} name AND (xid, id) ${GT} (first_xid, after_id) AND xid ${LT} end_xid
       ORDER BY xid, id LIMIT ${PAGE}
     ) found
     ORDER BY position, found.xid, found.id LIMIT ${PAGE}
   ) change
-))::text AS answer`
+))::pg_catalog.text AS answer`
 
 /**
  * It walks the index from table to table, and so also finds tables that nobody follows any more. Changes from the future
  * have come with a dump of another server. The order makes PostgreSQL use the index.
  */
 const REMOVE = `WITH RECURSIVE sources (name) AS (
-  SELECT min(source) FROM cachemesh.changes
+  SELECT pg_catalog.min(source) FROM cachemesh.changes
   UNION ALL
-  SELECT (SELECT min(source) FROM cachemesh.changes WHERE source > name) FROM sources WHERE name IS NOT NULL
+  SELECT (SELECT pg_catalog.min(source) FROM cachemesh.changes WHERE source ${GT} name)
+  FROM sources WHERE name IS NOT NULL
 )
-DELETE FROM cachemesh.changes WHERE ctid = ANY (ARRAY(SELECT found.ctid FROM sources, LATERAL (
-  (SELECT ctid FROM cachemesh.changes WHERE source = name AND xid < pg_snapshot_xmin($1::pg_snapshot)
+DELETE FROM cachemesh.changes WHERE ctid ${EQ} ANY (ARRAY(SELECT found.ctid FROM sources, LATERAL (
+  (SELECT ctid FROM cachemesh.changes
+    WHERE source ${EQ} name AND xid ${LT} pg_catalog.pg_snapshot_xmin(${parameter(1, 'pg_snapshot')})
     ORDER BY xid LIMIT ${REMOVED_MAX})
   UNION ALL
-  (SELECT ctid FROM cachemesh.changes WHERE source = name AND xid >= pg_snapshot_xmax(pg_current_snapshot())
+  (SELECT ctid FROM cachemesh.changes
+    WHERE source ${EQ} name AND xid ${GE} pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())
     ORDER BY xid LIMIT ${REMOVED_MAX})
 ) found LIMIT ${REMOVED_MAX}))`
 
@@ -190,7 +206,7 @@ function endedBetween(since: Place, now: Place): Range[] {
 
 /** The parts of the spans that come after a change. */
 function after({ span, xid, id }: Found, spans: readonly Span[]): Span[] {
-  return [{ ...(spans[span] as Span), first: BigInt(xid), afterId: id }, ...spans.slice(span + 1)]
+  return [{ ...(spans[span - 1] as Span), first: BigInt(xid), afterId: id }, ...spans.slice(span)]
 }
 
 /** True if the changes before a place may be removed. */

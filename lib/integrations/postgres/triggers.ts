@@ -1,5 +1,6 @@
 /** Looks up the triggers of the followed tables, and says what to do if one is missing. */
 import { MeshError } from '../../index.ts'
+import { EQ, GT, NE, parameter } from './catalog.ts'
 import type { Connection } from './connection.ts'
 import { NOTE_CHANGE } from './setup-sql.ts'
 
@@ -23,27 +24,45 @@ interface Found {
   readonly types: Readonly<Record<string, string>> | null
 }
 
+/** Joins the table's trigger `cachemesh_<kind>` as `of_<kind>`, if it is enabled. */
+function joinTrigger(kind: string): string {
+  return `LEFT JOIN pg_catalog.pg_trigger of_${kind} ON of_${kind}.tgrelid ${EQ} relation
+    AND of_${kind}.tgname ${EQ} 'cachemesh_${kind}' AND of_${kind}.tgenabled ${EQ} ANY ('{A,O}')`
+}
+
 // A trigger has its arguments as bytes, each with a zero byte at its end.
-const LOOK_UP = String.raw`SELECT json_agg(json_build_object(
+const LOOK_UP = String.raw`SELECT pg_catalog.json_agg(pg_catalog.json_build_object(
   'table', name, 'exists', relation IS NOT NULL, 'release', proname,
-  'digest', concat_ws(' ', of_rows.oid, of_rows.xmin, of_capture.xmin, of_truncate.xmin),
-  'args', ARRAY(SELECT convert_from(decode(arg, 'escape'), getdatabaseencoding())
-    FROM unnest((string_to_array(encode(of_rows.tgargs, 'escape'), E'\\000'))[:of_rows.tgnargs]) arg),
-  'types', (SELECT json_object_agg(attname, coalesce(nullif(typbasetype, 0), atttypid)::regtype::text)
-    FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid WHERE attrelid = relation AND attnum > 0)
-) ORDER BY position)::text AS answer
-FROM json_array_elements_text($1::text::json) WITH ORDINALITY asked (name, position)
-CROSS JOIN LATERAL (SELECT coalesce(to_regclass(quote_ident(name)), to_regclass(name)) AS relation) found
-LEFT JOIN pg_trigger of_capture ON of_capture.tgrelid = relation AND of_capture.tgname = 'cachemesh_capture' AND of_capture.tgenabled IN ('A', 'O')
-LEFT JOIN pg_trigger of_rows ON of_rows.tgrelid = relation AND of_rows.tgname = 'cachemesh_rows' AND of_rows.tgenabled IN ('A', 'O')
-LEFT JOIN pg_trigger of_truncate ON of_truncate.tgrelid = relation AND of_truncate.tgname = 'cachemesh_truncate' AND of_truncate.tgenabled IN ('A', 'O')
-LEFT JOIN pg_proc ON pg_proc.oid = of_rows.tgfoid AND of_capture.oid IS NOT NULL AND of_truncate.oid IS NOT NULL`
+  'digest', pg_catalog.concat_ws(' ', of_rows.oid, of_rows.xmin, of_capture.xmin, of_truncate.xmin),
+  'args', ARRAY(
+    SELECT pg_catalog.convert_from(pg_catalog.decode(arg, 'escape'), pg_catalog.getdatabaseencoding())
+    FROM pg_catalog.unnest(
+      (pg_catalog.string_to_array(pg_catalog.encode(of_rows.tgargs, 'escape'), E'\\000'))[:of_rows.tgnargs]
+    ) arg
+  ),
+  'types', (
+    SELECT pg_catalog.json_object_agg(
+      attname, (CASE WHEN typbasetype ${NE} 0 THEN typbasetype ELSE atttypid END)::pg_catalog.regtype::pg_catalog.text
+    )
+    FROM pg_catalog.pg_attribute JOIN pg_catalog.pg_type ON pg_type.oid ${EQ} atttypid
+    WHERE attrelid ${EQ} relation AND attnum ${GT} 0
+  )
+) ORDER BY position)::pg_catalog.text AS answer
+FROM pg_catalog.json_array_elements_text(${parameter(1, 'json')}) WITH ORDINALITY asked (name, position)
+CROSS JOIN LATERAL (
+  SELECT coalesce(pg_catalog.to_regclass(pg_catalog.quote_ident(name)), pg_catalog.to_regclass(name)) AS relation
+) found
+${joinTrigger('capture')}
+${joinTrigger('rows')}
+${joinTrigger('truncate')}
+LEFT JOIN pg_catalog.pg_proc ON pg_proc.oid ${EQ} of_rows.tgfoid
+  AND of_capture.oid IS NOT NULL AND of_truncate.oid IS NOT NULL`
 
 /**
  * The removal of nothing needs the same rights as that of old changes. Each connection begins with it, so it must not
  * wait long for a lock: PostgreSQL would go on waiting after the client has disconnected.
  */
-const TRY_RIGHTS = `DO $$ BEGIN SET LOCAL lock_timeout = '2s'; DELETE FROM cachemesh.changes WHERE source = ''; END $$`
+const TRY_RIGHTS = `DO $$ BEGIN SET LOCAL lock_timeout = '2s'; DELETE FROM cachemesh.changes WHERE source ${EQ} ''; END $$`
 
 const DENIED = '42501'
 const READ_ONLY = '25006'
