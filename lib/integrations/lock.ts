@@ -29,9 +29,10 @@ export interface LocksOptions extends LeaseOptions {
   /** The name of the cache that holds the locks. The ticks of `once` are in `<name>/once`. Default 'locks'. */
   readonly name?: string | undefined
   /**
-   * Refuses locks and ticks with `ERR_MESH_MIN_MEMBERS`, and gives up held locks, while this process sees fewer members
-   * with keys. With more than half of your processes, the smaller side of a split gets no locks. Caches are not affected.
-   * Default 1.
+   * A quorum: while this process sees fewer members with keys, it gets no locks or ticks, and gives up the locks that it
+   * holds. `using`, `once` and `lead` wait for the quorum, and `tryAcquire` fails. With more than half of your processes,
+   * neither the smaller side of a split nor a process that has not found the others yet gets a lock. Caches are not
+   * affected. Default 1.
    */
   readonly minMembers?: number | undefined
 }
@@ -46,6 +47,13 @@ export interface UsingOptions extends LeaseOptions {
 export interface OnceOptions {
   /** How long the mesh remembers that the tick has run. Default '1h'. */
   readonly ttl?: Duration | undefined
+  /**
+   * How long to wait for `minMembers`. After that, the call fails with `ERR_MESH_MIN_MEMBERS`. It never waits for more
+   * than half of the `ttl`. Default '30s'.
+   */
+  readonly wait?: Duration | undefined
+  /** Cancels the wait. It has no effect once the tick is being claimed. */
+  readonly signal?: AbortSignal | undefined
 }
 
 /**
@@ -85,7 +93,7 @@ export interface Locks {
    * tick. Returns true in that process, when `work` has finished, and false in the others. If `work` fails, or its
    * process crashes, no other process runs it instead.
    *
-   * @throws `ERR_MESH_MIN_MEMBERS` if this process sees fewer members than `minMembers`.
+   * @throws `ERR_MESH_MIN_MEMBERS` if this process still sees fewer members than `minMembers` after `wait`.
    * @example
    * // Every process runs this from its daily cron job.
    * const day = new Date().toISOString().slice(0, 10)
@@ -100,7 +108,8 @@ export interface Locks {
  * @example
  * import { createLocks } from 'cachemesh/lock'
  *
- * const locks = createLocks(mesh, { minMembers: 2 })
+ * const locks = createLocks(mesh, { minMembers: 2 }) // for three processes
+ * await locks.using('migrate', () => migrate()) // waits until this process has found another one
  */
 export function createLocks(mesh: Mesh, options?: LocksOptions): Locks {
   checkMesh(mesh)
@@ -124,8 +133,9 @@ export function createLocks(mesh: Mesh, options?: LocksOptions): Locks {
       return new Election(mesh, table, { name, work, ttlMs: ttlMsOf(ttl) })
     },
     async once(name, work, options) {
-      const { ttl } = checkCall('once', { name, work }, options, ['ttl'])
-      const isClaimed = await table.claimTick(name, durationMs(TICK, ttl))
+      const { ttl, wait, signal } = checkCall('once', { name, work }, options, ['ttl', 'wait', 'signal'])
+      const terms = { ttlMs: durationMs(TICK, ttl), waitMs: durationMs(WAIT, wait), signal: signalOf(signal) }
+      const isClaimed = await table.claimTick(name, terms)
       if (isClaimed) await work()
       return isClaimed
     }

@@ -40,7 +40,7 @@ async function repeat(call: () => Promise<unknown>): Promise<void> {
 async function nextTick(): Promise<void> {
   await sleep(TICK_MS - (Date.now() % TICK_MS))
   const tick = Math.round(Date.now() / TICK_MS)
-  await locks.once(`tick:${tick}`, () => note({ tick }))
+  await locks.once(`tick:${tick}`, () => note({ tick }), { signal: stopping.signal })
 }
 
 const leadership = locks.lead('leader', lease => hold(lease, Number.POSITIVE_INFINITY))

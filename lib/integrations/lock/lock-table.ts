@@ -10,16 +10,27 @@
 import { randomUUID } from 'node:crypto'
 import { type Cache, isMeshError, type Mesh, MeshError, type Version } from '../../index.ts'
 import { HeldLock } from './lease.ts'
+import { pause } from './pause.ts'
 
 /** This keeps the cache of the locks small, at about 150 bytes for each. */
 const HELD_MAX = 10_000
 /** A waiter that has crashed or given up delays the others for so long. */
 const RESERVATION_TTL = '500ms'
+const MEMBERS_POLL_MS = 50
+/** Other processes may run a tick while this one waits for them. If it waited for the whole TTL, it would run it again. */
+const TICK_WAIT_SHARE_MAX = 1 / 2
 
 const CACHE_OPTIONS = { ttl: '1m', backups: 2, backupAcks: 'quorum', near: false, regions: false } as const
 
 /** The name of a lock, or the reservation for its next holder. */
 type LockKey = string | readonly [name: string, kind: 'next']
+
+/** The checked options of a call that may wait. */
+export interface Terms {
+  readonly ttlMs: number
+  readonly waitMs: number
+  readonly signal: AbortSignal | undefined
+}
 
 export class LockTable {
   readonly #mesh: Mesh
@@ -55,11 +66,28 @@ export class LockTable {
   }
 
   /** True for the first caller with this name. */
-  async claimTick(name: string, ttlMs: number): Promise<boolean> {
-    this.#checkMembers()
-    const version = await this.#ticks.compareAndSet(name, null, this.#mesh.id, { ttl: ttlMs })
+  async claimTick(name: string, terms: Terms): Promise<boolean> {
+    const version = await this.#createTick(name, terms)
+    // In a split, the write succeeds without its backups. The tick may be claimed by now, so this is not retried.
     this.#checkMembers()
     return version !== false
+  }
+
+  /** Retries while there are too few members. Any other error may come after the write, so it ends the call. */
+  async #createTick(name: string, { ttlMs, waitMs, signal }: Terms): Promise<Version | false> {
+    const deadlineMs = performance.now() + Math.min(waitMs, ttlMs * TICK_WAIT_SHARE_MAX)
+    for (;;) {
+      signal?.throwIfAborted()
+      try {
+        this.#checkMembers()
+        return await this.#ticks.compareAndSet(name, null, this.#mesh.id, { ttl: ttlMs })
+      } catch (error) {
+        if (!isMeshError(error, 'ERR_MESH_MIN_MEMBERS')) throw error
+        await pause(MEMBERS_POLL_MS)
+        // Checked after the pause, because this process may have stalled in it.
+        if (performance.now() >= deadlineMs) throw error
+      }
+    }
   }
 
   /** The waiter whose turn is next, if there is one. Reservations serve only fairness, so they may be lost. */
@@ -135,7 +163,7 @@ export class LockTable {
     if (this.#hasMembers() || this.#mesh.state === 'left') return
     throw new MeshError(
       'ERR_MESH_MIN_MEMBERS',
-      `Expected at least ${this.#minMembers} members with keys for a lock or a tick (minMembers), and this process sees ${this.#countMembers()}. Try again when the others are back.`
+      `Expected at least ${this.#minMembers} members with keys for a lock or a tick (minMembers), and this process sees ${this.#countMembers()}. Try again when the others have joined.`
     )
   }
 }

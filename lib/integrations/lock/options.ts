@@ -16,7 +16,7 @@ const NAME_LENGTH_MAX = 1_000
 
 /** The default outlasts the takeover after a fault, in which a renewal may wait for 5 s. */
 export const LEASE: DurationOption = { what: 'the ttl of a lock', usual: '10s', msMin: 1_000, msMax: DAY_MS }
-export const WAIT: DurationOption = { what: 'the wait for a lock', usual: '30s', msMin: 1, msMax: DAY_MS }
+export const WAIT: DurationOption = { what: 'the wait for a lock or a tick', usual: '30s', msMin: 1, msMax: DAY_MS }
 export const TICK: DurationOption = { what: 'the ttl of a tick', usual: '1h', msMin: 1_000, msMax: 400 * DAY_MS }
 
 export function durationMs({ what, usual, msMin, msMax }: DurationOption, given: Duration = usual): number {

@@ -11,7 +11,7 @@ import { randomUUID } from 'node:crypto'
 import { setMaxListeners } from 'node:events'
 import { type Awaitable, isMeshError, MeshError } from '../../index.ts'
 import type { HeldLock, Lease } from './lease.ts'
-import type { LockTable } from './lock-table.ts'
+import type { LockTable, Terms } from './lock-table.ts'
 import { pause } from './pause.ts'
 
 const CALLERS_MAX = 100_000
@@ -19,12 +19,6 @@ const CALLERS_MAX = 100_000
 const PAUSE_SHARE = 1 / 8
 const PAUSE_MS_MIN = 2
 const PAUSE_MS_MAX = 100
-
-interface Terms {
-  readonly ttlMs: number
-  readonly waitMs: number
-  readonly signal: AbortSignal | undefined
-}
 
 /** One call of `using`, until its work has settled. */
 class Caller {

@@ -228,13 +228,73 @@ describe('minMembers', () => {
     await world.pass(5_000)
     expect(held.signal.reason.message).toMatch(/fewer than 2 members/)
     expect((await world.until(during)).filter(({ status }) => status === 'fulfilled')).toEqual([])
-    await expect(world.locks(0).once('tick', () => {})).rejects.toMatchObject({ code: 'ERR_MESH_MIN_MEMBERS' })
+    await expect(world.until(world.locks(0).once('tick', () => {}, { wait: 100 }))).rejects.toMatchObject({
+      code: 'ERR_MESH_MIN_MEMBERS'
+    })
     await expect(world.until(world.locks(0).using('other', () => {}, { wait: 100 }))).rejects.toMatchObject({
       code: 'ERR_MESH_LOCK_TIMEOUT',
       cause: { code: 'ERR_MESH_MIN_MEMBERS' }
     })
     await world.until(mesh(world.t, 0).cache('pages', { ttl: '1m' }).set('home', 'html'))
     await acquired(world, 1, 'order-1')
+  })
+
+  it.each([1, 2, 3])(
+    'lets processes that find each other late run a tick once (seed %i)',
+    { tags: ['long'] },
+    async seed => {
+      const world = await World.apart(3, { minMembers: 2 }, seed)
+      const work = vi.fn()
+      const ran = Promise.all(times(3, i => world.locks(i).once('seed', work)))
+      await world.pass(2_000)
+      expect(work).not.toHaveBeenCalled()
+      world.t.heal()
+      expect((await world.until(ran)).sort()).toEqual([false, false, true])
+      expect(work).toHaveBeenCalledOnce()
+    }
+  )
+
+  it.each([1, 2, 3])(
+    'shows a process that is found last what the others have run and hold (seed %i)',
+    { tags: ['long'] },
+    async seed => {
+      const world = await World.apart(3, { minMembers: 2 }, seed)
+      const names = times(12, i => `job-${i}`)
+      const work = vi.fn()
+      const late = Promise.all(names.map(name => world.locks(2).once(name, work)))
+      for (const name of names) void world.locks(2).using(name, work, { wait: '1m' })
+      world.t.heal()
+      world.t.cut([2], [0, 1])
+      await world.until(Promise.all(names.map(name => world.locks(0).once(name, () => {}))))
+      for (const name of names) await acquired(world, 0, name)
+      world.t.heal()
+      expect(await world.until(late)).not.toContain(true)
+      await world.pass(1_000)
+      expect(work).not.toHaveBeenCalled()
+    }
+  )
+
+  it('does not let a tick wait until the others have forgotten it', { tags: ['long'] }, async () => {
+    const world = await World.of(3, { minMembers: 2 })
+    world.t.cut([0], [1, 2])
+    await world.pass(6_000)
+    const work = vi.fn()
+    const ran = Promise.allSettled(times(2, i => world.locks(i).once('tick', work, { ttl: '2s' })))
+    await world.pass(2_500)
+    world.t.heal()
+    expect(await world.until(ran)).toMatchObject([{ reason: { code: 'ERR_MESH_MIN_MEMBERS' } }, { value: true }])
+    expect(work).toHaveBeenCalledOnce()
+  })
+
+  it('ends the wait of a tick when its signal aborts, and when the member leaves', async () => {
+    const world = await World.of(1, { minMembers: 2 })
+    const stopping = new AbortController()
+    const cancelled = world.locks(0).once('a', never, { signal: stopping.signal })
+    const left = world.locks(0).once('b', never)
+    stopping.abort(new Error('stopped'))
+    await expect(world.until(cancelled)).rejects.toThrow('stopped')
+    void mesh(world.t, 0).leave()
+    await expect(world.until(left)).rejects.toMatchObject({ code: 'ERR_MESH_LEFT' })
   })
 })
 

@@ -2,8 +2,8 @@
 import { onTestFinished, vi } from 'vitest'
 import type { Mesh } from '../../../lib/index.ts'
 import { createLocks, type Locks, type LocksOptions } from '../../../lib/integrations/lock.ts'
-import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
-import { formed, mesh } from '../../support/scenario.ts'
+import { type Cluster, type ClusterOptions, cluster } from '../../../lib/testing.ts'
+import { formed, mesh, times } from '../../support/scenario.ts'
 
 const STEP_MS = 10
 const SETTLE_MS_MAX = 60_000
@@ -18,8 +18,23 @@ export class World {
     this.#options = options
   }
 
-  static async of(size: number, options: LocksOptions = {}, cluster: Partial<ClusterOptions> = {}): Promise<World> {
-    const t = await formed(size, { seed: 116, ...cluster })
+  static async of(size: number, options: LocksOptions = {}, overrides: Partial<ClusterOptions> = {}): Promise<World> {
+    return World.#around(await formed(size, { seed: 116, ...overrides }), options)
+  }
+
+  /** Members that have started without finding each other. They do so after `t.heal()`. */
+  static async apart(size: number, options: LocksOptions, seed: number): Promise<World> {
+    const t = cluster(size, { seed })
+    for (let i = 1; i < size; i++)
+      t.cut(
+        [i],
+        times(i, earlier => earlier)
+      )
+    await t.until(Promise.all(times(size, i => mesh(t, i).ready())))
+    return World.#around(t, options)
+  }
+
+  static #around(t: Cluster, options: LocksOptions): World {
     vi.useFakeTimers({ toFake: ['setTimeout', 'clearTimeout', 'performance'] })
     vi.spyOn(Math, 'random').mockReturnValue(0.5)
     onTestFinished(() => void vi.useRealTimers())
