@@ -7,6 +7,7 @@
 import { type CacheOptions, type Mesh, MeshError } from '../index.ts'
 import { MemcachedConversation } from './memcached/conversation.ts'
 import { type Database, SERVER_CACHE, type StoredKey } from './redis/session.ts'
+import { Backlog } from './server/backlog.ts'
 import { Connection } from './server/connection.ts'
 import { type ProtocolServer, startServer } from './server/listen.ts'
 import { checkMesh } from './shared/check-mesh.ts'
@@ -45,9 +46,10 @@ export async function serveMemcached(mesh: Mesh, options: MemcachedServerOptions
       "Expected the Memcached server to have a path, or a port with insecure: true. Write { path: './memcached.sock' }."
     )
   const cache: Database = mesh.cache<unknown, StoredKey>(name, { ...SERVER_CACHE, ...cacheOptions })
+  const backlog = new Backlog()
   return startServer(
     mesh,
     { path, port, host },
-    (socket, backlog) => new Connection(socket, new MemcachedConversation(cache), backlog)
+    socket => new Connection(socket, new MemcachedConversation(cache), backlog)
   )
 }

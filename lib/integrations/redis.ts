@@ -17,6 +17,7 @@ import { type ChannelMessage, Channels } from './redis/channels/channels.ts'
 import { serve } from './redis/conversation.ts'
 import { Scripts } from './redis/scripts/scripts.ts'
 import { type Database, type Databases, SERVER_CACHE, type StoredKey } from './redis/session.ts'
+import { Backlog } from './server/backlog.ts'
 import { checkAddress, type ProtocolServer, type ServerAddress, startServer } from './server/listen.ts'
 import { checkMesh } from './shared/check-mesh.ts'
 
@@ -51,18 +52,19 @@ export async function serveRedis(mesh: Mesh, options: RedisServerOptions): Promi
   }
   at(0)
   const scripts = new Scripts()
+  const backlog = new Backlog()
   const databases: Databases = {
     count: DATABASES,
     clients: new Set(),
     at,
     isPassword: password === undefined ? undefined : checkOf(password),
     scripts,
-    waiters: new Waiters(mesh.topic(`${name}:hints`)),
+    waiters: new Waiters(mesh.topic(`${name}:hints`), backlog),
     warnOfRefusal: reason =>
       mesh.warn('CACHEMESH_REDIS_REFUSED', `The Redis server has refused a command: ${reason}`, reason),
     channels: new Channels(mesh.topic<ChannelMessage>(name), censusOf(mesh))
   }
-  const server = await startServer(mesh, address, (socket, backlog, admit) => serve(socket, databases, backlog, admit))
+  const server = await startServer(mesh, address, (socket, admit) => serve(socket, databases, backlog, admit))
   const close = async (): Promise<void> => {
     databases.waiters.close()
     await server.close()

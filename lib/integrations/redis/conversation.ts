@@ -6,7 +6,7 @@ import type { Client } from '../server/listen.ts'
 import type { Use } from '../server/pipeline.ts'
 import { isRead } from './commands.ts'
 import { ClientSession } from './execute.ts'
-import { limited, memoryOf, type Reply, refusalOf, Written, wireOf } from './replies.ts'
+import { LargeMessage, limited, memoryOf, type Reply, refusalOf, Written, wireOf } from './replies.ts'
 import { type RequestLimits, RequestReader } from './requests.ts'
 import type { Answer, Databases, Request, Session } from './session.ts'
 
@@ -94,12 +94,17 @@ class RedisConversation implements Conversation<Request, Reply> {
     return answer
   }
 
-  /** A large value goes out as it is. As a string it would be copied twice more. */
   write(reply: Reply, output: Output): void {
-    if (reply instanceof Uint8Array && reply.length >= PIECE_BYTES)
-      for (const part of [`$${reply.length}\r\n`, reply, '\r\n']) output.write(part)
-    // A message of a channel is a little longer than the largest request.
+    if (reply instanceof LargeMessage) {
+      output.write(reply.head)
+      writeUncopied(reply.text, output)
+    } else if (reply instanceof Uint8Array && reply.length >= PIECE_BYTES) writeUncopied(reply, output)
     else if (reply instanceof Written) output.write(reply.wire)
     else output.write(wireOf(this.#session.reported(limited(reply)), this.#session.protocol))
   }
+}
+
+/** Writes a bulk string. A socket keeps a reference to a buffer, whereas it would copy a string. */
+function writeUncopied(bytes: Uint8Array, output: Output): void {
+  for (const part of [`$${bytes.length}\r\n`, bytes, '\r\n']) output.write(part)
 }

@@ -50,6 +50,19 @@ export class Push {
   }
 }
 
+/** A channel message whose text is not copied: the sockets of all subscribers send it from the same buffer. */
+export class LargeMessage extends Push {
+  /** The wire format of everything before the text. */
+  readonly head: string
+  readonly text: Uint8Array
+
+  constructor(names: readonly Reply[], text: Uint8Array, protocol: Protocol) {
+    super([[...names, text]])
+    this.head = partsOf(`${pushSignOf(protocol)}${names.length + 1}`, names, protocol)
+    this.text = text
+  }
+}
+
 /** A reply that has to wait, as one flat string. Its objects would take many times as much memory. */
 export class Written {
   readonly wire: string
@@ -189,7 +202,7 @@ export function wireOf(reply: Reply, protocol: Protocol): string {
   if (reply instanceof Status || reply instanceof Written) return reply.wire
   if (reply instanceof Refusal) return lineOf(`-${reply.message}`)
   if (reply instanceof Push) {
-    const sign = protocol === 2 ? '*' : '>'
+    const sign = pushSignOf(protocol)
     return reply.messages.map(message => partsOf(`${sign}${message.length}`, message, protocol)).join('')
   }
   const simple = protocol === 2 ? plain(reply) : reply
@@ -199,6 +212,10 @@ export function wireOf(reply: Reply, protocol: Protocol): string {
   if (reply instanceof Set) return partsOf(`~${reply.size}`, [...reply], protocol)
   const list = (reply instanceof Pairs ? reply.pairs : reply) as readonly Reply[]
   return partsOf(`*${list.length}`, list, protocol)
+}
+
+function pushSignOf(protocol: Protocol): string {
+  return protocol === 2 ? '*' : '>'
 }
 
 /** A line end in the string would begin another reply. */

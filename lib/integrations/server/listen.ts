@@ -7,7 +7,6 @@ import { lstat, unlink } from 'node:fs/promises'
 import { type AddressInfo, connect, createServer, isIPv4, type ListenOptions, type Server, type Socket } from 'node:net'
 import { createServer as createTlsServer, type TlsOptions } from 'node:tls'
 import { type Mesh, MeshError } from '../../index.ts'
-import { Backlog } from './backlog.ts'
 import { UnauthenticatedClients } from './unauthenticated.ts'
 import { warnOfTroubles } from './warnings.ts'
 
@@ -103,11 +102,10 @@ export interface Client {
 export async function startServer(
   mesh: Pick<Mesh, 'warn'>,
   address: ServerAddress,
-  onSocket: (socket: Socket, backlog: Backlog, admit: () => void) => Client
+  onSocket: (socket: Socket, admit: () => void) => Client
 ): Promise<ProtocolServer> {
   const sockets = new Set<Socket>()
   const clients = new Set<Client>()
-  const backlog = new Backlog()
   const unauthenticated = new UnauthenticatedClients()
   const server = createServerFor(address)
   let disconnected = 0
@@ -129,7 +127,7 @@ export async function startServer(
     socket.setNoDelay()
     // After an error of TLS, Node leaves the socket open.
     socket.on('error', () => socket.destroy())
-    const client = onSocket(socket, backlog, () => unauthenticated.admit(socket))
+    const client = onSocket(socket, () => unauthenticated.admit(socket))
     clients.add(client)
     socket.on('close', async () => {
       clients.delete(client)

@@ -7,8 +7,10 @@ import { join } from 'node:path'
 import { Redis } from 'ioredis'
 import { afterAll, afterEach, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
 import { createMesh } from '../../../lib/index.ts'
+import { READS_MAX } from '../../../lib/integrations/redis/blocking/read-limiter.ts'
 import { POLL_EVERY_MS, Waiters } from '../../../lib/integrations/redis/blocking/waiters.ts'
 import { serveRedis } from '../../../lib/integrations/redis.ts'
+import { Backlog } from '../../../lib/integrations/server/backlog.ts'
 import { times } from '../../support/scenario.ts'
 
 const folder = mkdtempSync(join(tmpdir(), 'cachemesh-blocking-'))
@@ -89,6 +91,48 @@ it('all readers of $ get the new entries, and no old one', async () => {
   await untilApplied('XREAD', 3)
   await writer.xadd('chat', '2', 'text', 'new')
   expect(await Promise.all(replies)).toEqual(times(3, () => [['chat', [['2-0', ['text', 'new']]]]]))
+})
+
+/** Makes the woken readers of a stream wait inside their read, until `release`. */
+function holdReadsOf(stream: string) {
+  let release = (): void => {}
+  const released = new Promise<void>(resolve => (release = resolve))
+  const onRead = vi.fn(() => released)
+  vi.mocked(prototype.apply).mockImplementation(async function (this: typeof cache, key, command, ...given) {
+    if (key === stream && command === 'XREAD') await onRead()
+    return apply.call(this, key, command, ...given)
+  })
+  return { onRead, release }
+}
+
+it.each([
+  ['the same id', () => '0-1'],
+  ['different ids', (i: number) => `0-${i}`]
+])('few woken readers with %s read a stream at a time, and they delay no other stream', async (_, idOf) => {
+  const count = 2 * READS_MAX + 1
+  const replies = times(count, i => client().xread('BLOCK', 0, 'STREAMS', 'chat', idOf(i)))
+  const other = client().xread('BLOCK', 0, 'STREAMS', 'other', 0)
+  await untilApplied('XREAD', count + 1)
+  const { onRead, release } = holdReadsOf('chat')
+  // The first in a line wakes the others when it has found something.
+  if (idOf(0) === idOf(1)) onRead.mockResolvedValueOnce()
+  for (const stream of ['chat', 'other']) await writer.xadd(stream, '1', 'text', 'new')
+  await other
+  const running = () => onRead.mock.settledResults.filter(({ type }) => type === 'incomplete').length
+  await expect.poll(running, { interval: 2 }).toBe(READS_MAX)
+  release()
+  expect(await Promise.all(replies)).toEqual(times(count, () => [['chat', [['1-0', ['text', 'new']]]]]))
+})
+
+it('a woken reader does not read while the backlog is full, and can still be dismissed', async () => {
+  const reply = client().xread('BLOCK', 0, 'STREAMS', 'chat', 0)
+  await untilApplied('XREAD')
+  const untilCapacity = vi.spyOn(Backlog.prototype, 'untilCapacity').mockReturnValue(new Promise(() => {}))
+  await writer.xadd('chat', '1', 'text', 'new')
+  await expect.poll(() => untilCapacity, { interval: 2 }).toHaveBeenCalled()
+  await server.close()
+  expect(await reply).toBeNull()
+  expect(applied.filter(command => command === 'XREAD')).toHaveLength(1)
 })
 
 it('idle workers share one poll, which finds a write of Node, and get the items in order', async () => {

@@ -1,10 +1,10 @@
 import { once } from 'node:events'
 import { mkdtempSync } from 'node:fs'
-import { connect } from 'node:net'
+import { connect, Socket } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Redis } from 'ioredis'
-import { afterAll, expect, it, vi } from 'vitest'
+import { afterAll, expect, it, onTestFinished, vi } from 'vitest'
 import { createMesh } from '../../../lib/index.ts'
 import { serveRedis } from '../../../lib/integrations/redis.ts'
 
@@ -37,6 +37,31 @@ it('clients of all servers hear a message, by its channel and by patterns', asyn
   await expect.poll(() => heard.at(-1)).toEqual(['other', 'last'])
   expect(heard).toHaveLength(3)
   expect([await listener.unsubscribe(), await listener.get('none')]).toEqual([0, null])
+})
+
+it('all subscribers get a large message from one buffer, whatever their protocol and pattern', async () => {
+  const text = 'x'.repeat(100_000)
+  const body = `$5\r\nlarge\r\n$${text.length}\r\n${text}\r\n`
+  const subscribers = [
+    ['SUBSCRIBE large', `*3\r\n$7\r\nmessage\r\n${body}`],
+    ['HELLO 3\r\nSUBSCRIBE large', `>3\r\n$7\r\nmessage\r\n${body}`],
+    ['PSUBSCRIBE l*', `*4\r\n$8\r\npmessage\r\n$2\r\nl*\r\n${body}`]
+  ].map(([commands, expected]) => {
+    const socket = connect(servers[0]?.address as string)
+    onTestFinished(() => void socket.destroy())
+    const subscriber = { expected: `:1\r\n${expected}`, received: '' }
+    socket.on('data', piece => (subscriber.received += piece)).write(`${commands}\r\n`)
+    return subscriber
+  })
+  await expect.poll(() => subscribers.every(({ received }) => received.endsWith(':1\r\n'))).toBe(true)
+  const write = vi.spyOn(Socket.prototype, 'write')
+  onTestFinished(() => write.mockRestore())
+  await publisher.publish('large', text)
+  await expect.poll(() => subscribers.every(({ received, expected }) => received.endsWith(expected))).toBe(true)
+  const texts = write.mock.calls.map(([part]) => part).filter(part => part.length === text.length)
+  expect(texts).toHaveLength(3)
+  expect(new Set(texts).size).toBe(1)
+  expect(texts[0]).toBeInstanceOf(Buffer)
 })
 
 it('the sender learns how many clients of its server get the message', async () => {

@@ -4,7 +4,7 @@ import { connect, Server } from 'node:net'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import type { Mesh } from '../../../lib/index.ts'
 import { MemcachedConversation } from '../../../lib/integrations/memcached/conversation.ts'
-import type { Backlog, Reader } from '../../../lib/integrations/server/backlog.ts'
+import { Backlog, type Reader } from '../../../lib/integrations/server/backlog.ts'
 import { Connection } from '../../../lib/integrations/server/connection.ts'
 import { startServer } from '../../../lib/integrations/server/listen.ts'
 import { cluster } from '../../../lib/testing.ts'
@@ -17,7 +17,8 @@ async function serverWith(trouble: Trouble = () => {}) {
   const warnings: string[] = []
   mesh.on('warning', ({ code, message }) => warnings.push(`${code} ${message}`))
   const listen = vi.spyOn(Server.prototype, 'listen')
-  const started = await startServer(mesh, { port: 0 }, (socket, backlog) => {
+  const backlog = new Backlog()
+  const started = await startServer(mesh, { port: 0 }, socket => {
     const client = new Connection(socket, new MemcachedConversation({} as never), backlog)
     setImmediate(() => trouble(client, backlog))
     return client

@@ -8,8 +8,9 @@
  * leaves. So they are served in order, and a thousand idle workers cost as much as one.
  */
 import type { Topic } from '../../../index.ts'
-import { VALUE_BYTE_WEIGHT } from '../../server/backlog.ts'
+import { type Backlog, VALUE_BYTE_WEIGHT } from '../../server/backlog.ts'
 import { Hints, hintOf } from './hints.ts'
+import { ReadLimiter } from './read-limiter.ts'
 
 export const POLL_EVERY_MS = 250
 /** With more lines, each is polled less often. */
@@ -99,11 +100,14 @@ class Wait implements Waiter {
   hasGone = false
   readonly heldBytes: number
   readonly #lines: Lines
+  readonly #limiter: ReadLimiter
   #isOver = false
   #resume = (): void => {}
+  #leaveLimiter: (() => void) | undefined
 
-  constructor(lines: Lines, request: readonly Buffer[]) {
+  constructor(lines: Lines, limiter: ReadLimiter, request: readonly Buffer[]) {
     this.#lines = lines
+    this.#limiter = limiter
     this.heldBytes = request.reduce((sum, { length }) => sum + ARGUMENT_BYTES + length * (1 + VALUE_BYTE_WEIGHT), 0)
   }
 
@@ -118,7 +122,7 @@ class Wait implements Waiter {
     const placeAt = (source: S): Place => ({
       wake: () => {
         due.add(source)
-        this.#resume()
+        if (this.#leaveLimiter === undefined) this.#resume()
       }
     })
     // The client joins before its first try. Otherwise it would miss the hint of a write right behind that try.
@@ -126,23 +130,41 @@ class Wait implements Waiter {
     try {
       do {
         yield sources.filter(source => due.delete(source))
+        this.#endRead()
         if (due.size === 0 && !this.#isOver) await new Promise<void>(resolve => (this.#resume = resolve))
+        if (!this.#isOver && firstOf(due).isShared) await this.#untilMayRead(firstOf(due))
       } while (!this.#isOver)
     } finally {
+      this.#endRead()
       for (const exit of exits) exit()
     }
+  }
+
+  /** Resolves early if the wait is over. */
+  #untilMayRead({ cache, name }: Source): Promise<void> {
+    return new Promise(resolve => {
+      this.#resume = resolve
+      this.#leaveLimiter = this.#limiter.enter(JSON.stringify([cache.name, name.toString('latin1')]), resolve)
+    })
+  }
+
+  #endRead(): void {
+    this.#leaveLimiter?.()
+    this.#leaveLimiter = undefined
   }
 }
 
 export class Waiters {
   readonly #lines = new Lines()
   readonly #hints: Hints
+  readonly #limiter: ReadLimiter
   /** A blocking command runs alone, so each client has at most one. The server limits its clients. */
   readonly #waits = new Map<object, Wait>()
   readonly #gone = new WeakSet<object>()
   #isClosed = false
 
-  constructor(topic: Topic<readonly number[]>) {
+  constructor(topic: Topic<readonly number[]>, backlog: Backlog) {
+    this.#limiter = new ReadLimiter(backlog)
     this.#hints = new Hints(topic, hint => this.#lines.wake(hint))
   }
 
@@ -153,7 +175,7 @@ export class Waiters {
     request: readonly Buffer[],
     work: (waiter: Waiter) => Promise<R>
   ): Promise<R> {
-    const wait = new Wait(this.#lines, request)
+    const wait = new Wait(this.#lines, this.#limiter, request)
     if (timeoutMs === undefined) {
       wait.end()
       return work(wait)

@@ -8,9 +8,10 @@
 import { performance } from 'node:perf_hooks'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { Topic } from '../../../index.ts'
+import { PIECE_BYTES } from '../../server/connection.ts'
 import { Turns } from '../../server/turns.ts'
 import { checkName } from '../glob.ts'
-import { memoryOf, Push, Written } from '../replies.ts'
+import { LargeMessage, memoryOf, type Protocol, Push, type Reply, Written } from '../replies.ts'
 import { hasSubscribed, type Session, SUBSCRIPTION_KINDS, type SubscriptionKind } from '../session.ts'
 import type { Census, Counts, Question } from './census.ts'
 
@@ -153,17 +154,14 @@ export class Channels {
 
   /** Each form of a message is written once. Writing it for each of some hundred clients would hold up the process. */
   #deliver(message: Heard): void {
-    const [channel, text, kind] = message
-    const word = kind === 'shard' ? 'smessage' : 'message'
-    const forms = { 2: new Map<string | undefined, Written>(), 3: new Map<string | undefined, Written>() }
+    const forms = { 2: new Map<string | undefined, Reply>(), 3: new Map<string | undefined, Reply>() }
     for (const [client, pattern] of this.#copiesOf(message)) {
-      let written = forms[client.protocol].get(pattern)
-      if (written === undefined) {
-        const head = pattern === undefined ? [word] : ['pmessage', Buffer.from(pattern, 'latin1')]
-        written = new Written(new Push([[...head, channel, text]]), client.protocol)
-        forms[client.protocol].set(pattern, written)
+      let form = forms[client.protocol].get(pattern)
+      if (form === undefined) {
+        form = formOf(message, pattern, client.protocol)
+        forms[client.protocol].set(pattern, form)
       }
-      client.push(written)
+      client.push(form)
     }
   }
 
@@ -185,6 +183,14 @@ export class Channels {
       for (const [pattern, matches] of client.patterns) if (matches(channel)) copies.push([client, pattern])
     return copies
   }
+}
+
+/** The message as a client gets it through this pattern, or through its channel. */
+function formOf([channel, text, kind]: Heard, pattern: string | undefined, protocol: Protocol): Reply {
+  const word = kind === 'shard' ? 'smessage' : 'message'
+  const names = pattern === undefined ? [word, channel] : ['pmessage', Buffer.from(pattern, 'latin1'), channel]
+  if (text.length >= PIECE_BYTES) return new LargeMessage(names, text, protocol)
+  return new Written(new Push([[...names, text]]), protocol)
 }
 
 function memoryOfHeard([channel, text]: Heard): number {
