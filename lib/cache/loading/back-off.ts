@@ -66,9 +66,11 @@ export class LoadBackoffs {
     if (baseMs === 0) return
     const name = recordName(namespace, key)
     const nowMs = this.#clock.monotonic()
-    const failuresBefore = this.#recent(name)?.failures ?? 0
-    const waitMs = Math.min(baseMs * 2 ** Math.min(failuresBefore, 30), Math.max(baseMs, BACK_OFF_MS_MAX))
-    this.#failedKeys.set(name, { failures: failuresBefore + 1, waitMs, untilMs: nowMs + waitMs, last })
+    const before = this.#recent(name)
+    // A second attempt belongs to the same pause as the first.
+    const nextMs = before === undefined ? baseMs : before.waitMs * (last.isConfirmed ? 1 : 2)
+    const waitMs = Math.min(nextMs, Math.max(baseMs, BACK_OFF_MS_MAX))
+    this.#failedKeys.set(name, { failures: (before?.failures ?? 0) + 1, waitMs, untilMs: nowMs + waitMs, last })
   }
 
   /** The circuit breaker has refused a load. Without a new pause, a popular bad key would be nearly every probe. */

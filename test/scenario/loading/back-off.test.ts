@@ -23,7 +23,10 @@ describe('a key whose load has failed', () => {
     for (let i = 0; i < 3_000; i++) {
       await Promise.all(times(3, by => orOurError(cache(by).get(key))).concat(t.run('10ms') as never))
     }
-    const pausesMs = origin.calls.slice(1).map((at, i) => at - (origin.calls[i] as number))
+    const gapsMs = origin.calls.slice(1).map((at, i) => at - (origin.calls[i] as number))
+    // Each pause ends with two attempts, in two members.
+    for (const ms of gapsMs.filter((_, i) => i % 2 === 0)) expect(ms).toBeLessThan(20)
+    const pausesMs = gapsMs.filter((_, i) => i % 2 === 1)
     expect(pausesMs.slice(0, 6).map(ms => Math.round(ms / 100) * 100)).toEqual([100, 200, 400, 800, 1_600, 3_200])
     for (const ms of pausesMs.slice(6)) expect(Math.round(ms / 100) * 100).toBe(5_000)
   })
@@ -74,7 +77,7 @@ describe('a key whose load has failed', () => {
     }
     const second = cache(2).getOrSet(key, () => 'row')
     expect((await errorOf(t, second)).code).toBe('ERR_MESH_BACKOFF')
-    await t.run('2s')
+    await t.run('1s')
     expect(await t.until(cache(2).getOrSet(key, () => 'row'))).toBe('row')
   })
 
