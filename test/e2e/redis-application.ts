@@ -65,8 +65,13 @@ const commands = {
     const [inThread] = await once(new Worker(new URL(`data:text/javascript,${code}`)), 'message')
     return inThread as string
   },
-  urlOfChild: async () =>
-    execFileSync(process.execPath, [...process.execArgv, '-p', 'process.env.REDIS_URL'], { encoding: 'utf8' }).trim()
+  /** The child prints its URL once that server has answered. This process is blocked meanwhile. */
+  async urlOfChild(env: NodeJS.ProcessEnv) {
+    const script = `const redis = new (require('ioredis').Redis)(process.env.REDIS_URL)
+      redis.ping().then(() => redis.quit()).then(() => console.log(process.env.REDIS_URL))`
+    const options = { env: { ...process.env, ...env }, encoding: 'utf8' } as const
+    return execFileSync(process.execPath, [...process.execArgv, '-e', script], options).trim()
+  }
 }
 
 export type Commands = typeof commands

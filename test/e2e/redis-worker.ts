@@ -5,7 +5,7 @@ import { Redis } from 'ioredis'
 
 const { REDIS_URL: url = '', WORKERS, URLS_FILE = '' } = process.env
 
-if (cluster.isPrimary) {
+if (cluster.isPrimary && WORKERS !== undefined) {
   for (let i = 0; i < Number(WORKERS); i++) cluster.fork()
 } else {
   void new Redis(url).ping().then(() => appendFileSync(URLS_FILE, `${url}\n`))

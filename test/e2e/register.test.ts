@@ -52,14 +52,23 @@ describe('an application', () => {
     await expect(client.auth(other.password)).rejects.toThrow('WRONGPASS')
   })
 
-  it('shares its server with its threads, while a child process starts its own', async () => {
-    const parent = await application()
+  it('shares its server with its threads and child processes, which need no port', async () => {
+    const parent = await application({ CACHEMESH_LISTEN: `127.0.0.1:${await freePorts(1)}` })
     const url = await parent.ask('url')
     expect(await parent.ask('urlOfThread')).toBe(url)
-    const ofChild = await parent.ask('urlOfChild')
-    expect(ofChild).toMatch(URL_OF_SERVER)
-    expect(ofChild).not.toBe(url)
+    expect(await parent.ask('urlOfChild', {})).toBe(url)
+    expect(await parent.ask('urlOfChild', { CACHEMESH_NAME: '' })).toBe(url)
   })
+
+  it.for([{ REDIS_URL: '' }, { CACHEMESH_NAME: 'another' }, { CACHEMESH_URL_VARIABLES: 'REDIS_URL,PUBSUB' }])(
+    'has a child with its own server, if it passes %j',
+    async env => {
+      const parent = await application()
+      const ofChild = await parent.ask('urlOfChild', env)
+      expect(ofChild).toMatch(URL_OF_SERVER)
+      expect(ofChild).not.toBe(await parent.ask('url'))
+    }
+  )
 
   it('loses no confirmed write when a process is killed', async () => {
     const [killed, survivor] = [await application(), await application()]
@@ -132,9 +141,11 @@ describe('each worker has its own server in one mesh', () => {
     await expectOneMesh(URLS_FILE)
   })
 
-  it('in the cluster mode of PM2, with the variables of its configuration file', async () => {
-    const env = { CACHEMESH_NAME: 'shop', REDIS_URL: '', URLS_FILE: emptyFile() }
-    const app = { script: WORKER, exec_mode: 'cluster', instances: WORKERS, node_args: REGISTER, env }
+  it.for(['cluster', 'fork'])('in the %s mode of PM2, with the variables of its configuration file', async mode => {
+    // As if PM2 had been started by a process with a server.
+    const { output: inherited } = await node(['-p', 'process.env.REDIS_URL'])
+    const env = { CACHEMESH_NAME: 'shop', REDIS_URL: inherited.trim(), URLS_FILE: emptyFile() }
+    const app = { script: WORKER, exec_mode: mode, instances: WORKERS, node_args: REGISTER, env }
     const config = join(dir, 'ecosystem.json')
     writeFileSync(config, JSON.stringify({ apps: [{ ...app, autorestart: false, pmx: false }] }))
     const program = createRequire(import.meta.url).resolve('pm2/bin/pm2')

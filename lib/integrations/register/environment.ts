@@ -2,11 +2,12 @@
  * The environment variables of `cachemesh/register`. Each option of `cachemesh redis` that configures the member has one:
  * `--min-members` is CACHEMESH_MIN_MEMBERS. An empty variable counts as unset.
  */
+import { createHash, randomBytes } from 'node:crypto'
 import { WrongUsage } from '../cli/call.ts'
 import { JOINING, OPTIONS, type OptionName, type Options } from '../cli/options.ts'
 
-/** It tells the URL that a parent process has passed on from that of a real Redis. */
-export const PASSWORD_PREFIX = 'cachemesh-'
+/** Distinguishes a URL that is inherited from a parent process from that of a real Redis. */
+const PASSWORD_PREFIX = 'cachemesh-'
 
 const BOOLEANS = new Map(Object.entries({ true: true, 1: true, false: false, 0: false }))
 
@@ -57,7 +58,27 @@ export function urlVariablesIn(env: NodeJS.ProcessEnv): string[] {
     )
   }
   // Neither Redis nor the mesh may win silently: the processes of one application would not share their locks.
-  const taken = variables.find(variable => env[variable] && !env[variable].startsWith(`redis://:${PASSWORD_PREFIX}`))
+  const taken = variables.find(variable => env[variable] && !hasPassword(env[variable], PASSWORD_PREFIX))
   if (taken === undefined) return variables
   throw new WrongUsage(`${taken} is already set. Unset it to use the mesh, or remove cachemesh/register to use Redis.`)
+}
+
+/** A random password. Its prefix identifies the mesh, so that a child process can recognize a server of its own mesh. */
+export function newPassword(mesh: string): string {
+  return `${passwordPrefixOf(mesh)}${randomBytes(24).toString('hex')}`
+}
+
+/** True if all URL variables point to a server of an ancestor process, and no other mesh is requested for this one. */
+export function inheritsServer(env: NodeJS.ProcessEnv): boolean {
+  const prefix = env.CACHEMESH_NAME ? passwordPrefixOf(env.CACHEMESH_NAME) : PASSWORD_PREFIX
+  return urlVariablesIn(env).every(variable => hasPassword(env[variable], prefix))
+}
+
+/** The name is hashed, because it may contain characters that a URL must not. */
+function passwordPrefixOf(mesh: string): string {
+  return `${PASSWORD_PREFIX}${createHash('sha256').update(mesh).digest('hex').slice(0, 8)}-`
+}
+
+function hasPassword(url: string | undefined, prefix: string): boolean {
+  return url?.startsWith(`redis://:${prefix}`) === true
 }

@@ -1,5 +1,4 @@
 /** The program of the thread that `member-thread.ts` starts: a member with a Redis server, until it is told to leave. */
-import { randomBytes } from 'node:crypto'
 import { once } from 'node:events'
 import { workerData } from 'node:worker_threads'
 import { isMeshError } from '../../index.ts'
@@ -7,7 +6,7 @@ import { WrongUsage } from '../cli/call.ts'
 import { joinMesh } from '../cli/connect.ts'
 import { memberOptionsOf } from '../cli/join.ts'
 import { serveRedis } from '../redis.ts'
-import { PASSWORD_PREFIX, variableOf } from './environment.ts'
+import { newPassword, variableOf } from './environment.ts'
 import type { Report, ThreadData } from './member-thread.ts'
 
 const { options, port, sent } = workerData as ThreadData
@@ -26,7 +25,7 @@ async function run(): Promise<void> {
   const settings = { options, env: process.env, nameOf: variableOf }
   const mesh = await joinMesh(settings, memberOptionsOf(settings))
   // Not every client can read a socket file from a URL. All users can reach a port, so it needs a password.
-  const password = `${PASSWORD_PREFIX}${randomBytes(24).toString('hex')}`
+  const password = newPassword(mesh.name)
   // Applications keep sessions and locks in Redis, which must survive the crash of one process.
   const server = await serveRedis(mesh, { port: 0, password, backupAcks: 1 })
   report({ type: 'listening', url: `redis://:${password}@${server.address}` })

@@ -5,19 +5,28 @@
  *
  * Before the application loads, it starts a member and a Redis server in this process, and sets REDIS_URL. The server is
  * there until the application has finished. The member then hands its keys over, as the last step of the process.
+ *
+ * Child processes inherit both the option and the URL. They use the server of their parent, because a member in each
+ * short-lived child would move a share of the keys there and back.
  */
+import cluster from 'node:cluster'
 import { basename } from 'node:path'
 import { isMainThread } from 'node:worker_threads'
 import { WrongUsage } from '../cli/call.ts'
 import { beforeProcessEnds } from './before-end.ts'
-import { environment, optionsIn, setVariable, urlVariablesIn } from './environment.ts'
+import { environment, inheritsServer, optionsIn, setVariable, urlVariablesIn } from './environment.ts'
 import { MemberThread } from './member-thread.ts'
 
 /** NODE_OPTIONS also reaches the programs that start the application. They would take its port and a share of its keys. */
 const LAUNCHER = /^(npm|npx|pnpm|yarn|pm2|pm2-runtime)(-cli|-[\d.]+)?(\.[cm]?js)?$/
 
+/** The main module of an application in the fork mode of PM2. Its cluster mode uses `node:cluster`. */
+const PM2_CONTAINER = 'ProcessContainerFork.js'
+
+const program = basename(process.argv[1] ?? '')
+
 // Worker threads load this module too. They inherit the URL, and share the server of their process.
-if (isMainThread && !LAUNCHER.test(basename(process.argv[1] ?? ''))) {
+if (isMainThread && !LAUNCHER.test(program)) {
   try {
     register()
   } catch (error) {
@@ -29,6 +38,9 @@ if (isMainThread && !LAUNCHER.test(basename(process.argv[1] ?? ''))) {
 
 function register(): void {
   const env = environment()
+  // Workers are the application itself. Each needs a member, so that the keys have backups in other processes.
+  const isWorker = cluster.isWorker || program === PM2_CONTAINER
+  if (!isWorker && inheritsServer(env)) return
   const variables = urlVariablesIn(env)
   const thread = new MemberThread(optionsIn(env), env)
   const url = thread.waitForUrl()
