@@ -12,7 +12,7 @@ import { local } from './adapters/discovery/local.ts'
 import { machineFacts, projectFolder } from './adapters/environment.ts'
 import { announcedHosts, besideFirstPort } from './adapters/listen-address.ts'
 import { nodeNetwork, secretsFor, secretsOf } from './adapters/network.ts'
-import { detachHere, keepAliveWhile, nodeClock, nodeLog, nodeRandom, safeLog } from './adapters/node-runtime.ts'
+import { atExit, detachHere, keepAliveWhile, nodeClock, nodeLog, nodeRandom, safeLog } from './adapters/node-runtime.ts'
 import { zlibCompressor } from './adapters/zlib.ts'
 import type { Mesh } from './api/mesh.ts'
 import { type MeshOptions, type MeshSettings, meshSettings, optionsInBuild } from './api/mesh-options.ts'
@@ -28,6 +28,7 @@ import { FEATURES } from './features/features.ts'
 import { type ThreadAnswers, ThreadedMember, type ThreadMessage } from './features/thread/threaded-member.ts'
 import type { Ports } from './member/build-context.ts'
 import type { MakeFeature } from './member/build-member.ts'
+import { leaveAtExit } from './member/leave.ts'
 import { LocalMember } from './member/local-member.ts'
 
 export { dns, local }
@@ -200,6 +201,9 @@ export async function startMember(member: LocalMember): Promise<LocalMember> {
   try {
     await member.start()
     member.closed.on(keepAliveWhile(() => member.isBusy))
+    const { listen, weight } = member.modules.settings
+    const isClient = listen === false && weight === 0
+    if (isClient) member.closed.on(atExit(() => leaveAtExit(member.modules)))
     return member
   } catch (error) {
     await member.close()

@@ -90,6 +90,25 @@ export function keepAliveWhile(isBusy: () => boolean): Cancel {
   return () => reasonsToStay.delete(isBusy)
 }
 
+const exitSteps = new Set<() => void>()
+
+function runExitSteps(): void {
+  for (const step of exitSteps) step()
+}
+
+/**
+ * Runs a synchronous step when this process exits: after `process.exit()`, an uncaught error or an empty event loop, but
+ * not when a signal terminates it. All steps share one listener, because Node warns of more than ten.
+ */
+export function atExit(step: () => void): Cancel {
+  if (exitSteps.size === 0) process.on('exit', runExitSteps)
+  exitSteps.add(step)
+  return () => {
+    exitSteps.delete(step)
+    if (exitSteps.size === 0) process.off('exit', runExitSteps)
+  }
+}
+
 /**
  * Captures the async context in which it is called, usually that of the start of the mesh. The result runs functions in
  * this context. They do not see the AsyncLocalStorage of a request.

@@ -25,6 +25,19 @@ export async function leaveMesh(modules: Modules, { deadlineMs, extraMs }: Leave
   return await handOver(modules, untilMs, extraMs, held)
 }
 
+/**
+ * The last step of a client whose process exits without `leave`. A client has no port that could refuse a connection, so
+ * only its goodbye saves writes from waiting for its leases (near-cache.md N3).
+ *
+ * The goodbye must be the first write to each socket. TLS defers all others to the next turn, which never comes.
+ */
+export function leaveAtExit({ near, membership, outbox }: Modules): void {
+  // Later listeners for 'exit' may still read, and writes no longer wait for this member.
+  near.stop()
+  membership.leaveAtExit()
+  outbox.flushAll()
+}
+
 /** A feature has work left. */
 export function isBusy({ lives }: Modules): boolean {
   return lives.some(life => life.isBusy?.())

@@ -8,9 +8,10 @@ import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
-import { afterEach, beforeEach, describe, expect, it } from 'vitest'
+import { afterEach, beforeEach, describe, expect, it, onTestFinished } from 'vitest'
 import { createMesh, sharedMesh } from '../../lib/index.ts'
-import { addressOf, PROGRAMS, Processes, plainEnv } from './processes.ts'
+import { run } from './package/packed.ts'
+import { addressOf, PROGRAMS, Processes, plainEnv, until } from './processes.ts'
 import type { ShortLife, ShortLifeReport } from './short-life.ts'
 
 let processes: Processes
@@ -107,6 +108,24 @@ it('the process of a member exits by itself after leave()', async () => {
   }
   expect(await runShortLife(client)).toMatchObject({ members: 2, value: 'loaded lamp' })
   expect(await other.ask('members')).toHaveLength(1)
+})
+
+it.each([
+  ['exits', 3],
+  ['throws', 1]
+])('a client that %s without leave() says goodbye over TLS, and stops reading its copies', async (how, code) => {
+  const secret = 'a secret that is long enough for a mesh'
+  const mesh = await createMesh({ name: 'exits', listen: '127.0.0.1:0', secret, discovery: [], log: false })
+  onTestFinished(async () => void (await mesh.leave()))
+  await mesh.cache('products', { ttl: '1h' }).set('lamp', 'red')
+  const args = [join(PROGRAMS, 'exiting-client.js'), how, mesh.members[0]?.addresses[0] as string, secret]
+  // The goodbye is lost if the client has just sent something else, such as a ping. So one run may not be enough.
+  await until('a goodbye has arrived', async () => {
+    const departure = new Promise(resolve => mesh.on('leave', ({ status }) => resolve(status)))
+    const ended = await run(process.execPath, args, { cwd: processes.dir, env: plainEnv(processes.dir) })
+    expect(ended).toMatchObject({ code, output: expect.stringContaining('copy at exit: undefined') })
+    return (await departure) === 'left'
+  })
 })
 
 describe('a mesh in its process', () => {

@@ -11,7 +11,7 @@
  */
 import './polyfill.ts'
 import { randomBytes } from 'node:crypto'
-import { clearInterval, setInterval } from 'node:timers'
+import { clearInterval, setImmediate, setInterval } from 'node:timers'
 import { type GossipSub, multicodec } from '@libp2p/gossipsub'
 import type { Connection } from '@libp2p/interface'
 import { GOSSIP_BYTES_MAX, type PubSub } from '../../base/ports/pubsub.ts'
@@ -68,12 +68,24 @@ export class Libp2pPubSub implements PubSub {
     // A new function each time: the same `onMessage` given twice must be two listeners.
     const listener: OnMessage = message => onMessage(message)
     this.#listeners.set(topic, listeners.add(listener))
-    if (this.#isRunning && listeners.size === 1) this.#gossip.subscribe(topic)
+    if (listeners.size === 1) this.#updateSubscription(topic)
     return () => {
       if (!listeners.delete(listener) || listeners.size > 0) return
       this.#listeners.delete(topic)
-      if (this.#isRunning) this.#gossip.unsubscribe(topic)
+      this.#updateSubscription(topic)
     }
+  }
+
+  /**
+   * gossipsub writes to each socket at once, and TLS sends only the first write of a turn. So this waits for the end of the
+   * turn. Otherwise a script that reads one key and exits would lose its goodbye (`leaveAtExit`).
+   */
+  #updateSubscription(topic: string): void {
+    setImmediate(() => {
+      if (!this.#isRunning) return
+      if (this.#listeners.has(topic)) this.#gossip.subscribe(topic)
+      else this.#gossip.unsubscribe(topic)
+    })
   }
 
   /** The transport calls this when its node runs. Earlier subscriptions take effect now. */

@@ -160,6 +160,9 @@ class Libp2pTransport implements Transport {
 
   send(peer: PeerId, lane: Lane, frame: Uint8Array): boolean {
     assert(frame.byteLength <= FRAME_BYTES_MAX, 'a frame is at most FRAME_BYTES_MAX long')
+    // TLS sends nothing more until the end of the next turn, and a fast reply arrives before that. A script that
+    // exited on this reply would lose its goodbye (`leaveAtExit`).
+    if (this.#init.listen === false) this.#events.hold()
     return this.#state === 'started' && this.#events.withoutEvents(() => this.#links.send(peer, lane, frame))
   }
 

@@ -154,6 +154,12 @@ export class Membership {
     await this.#waits.until(() => this.#protocol.isLeaveAcknowledged(), { timeoutMs })
   }
 
+  /** The goodbye of a process that is exiting: it posts the messages, and neither gossips nor calls a listener. */
+  leaveAtExit(): void {
+    const effects = this.#protocol.step({ type: 'leave', hasHandedOver: true }, this.#deps.clock.monotonic())
+    for (const effect of effects) if (effect.type === 'send') this.#perform(effect)
+  }
+
   async stop(): Promise<void> {
     this.#stopped.abort()
     this.#unsubscribe()
