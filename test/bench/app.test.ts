@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { promisify } from 'node:util'
 import { describe, expect, it } from 'vitest'
-import { CACHE_NAMES } from './app/caches.ts'
+import { DEFAULT_CACHE_NAMES } from './app/caches.ts'
 import { DECIMALS, figuresOf, type Measurement } from './app/figures.ts'
 import type { Phase } from './app/options.ts'
 import { StalenessChecker } from './app/staleness.ts'
@@ -62,7 +62,7 @@ describe('a read', () => {
 })
 
 describe('the contenders', () => {
-  const PHASE: Phase = { title: '', requestsPerS: 300, writeShare: 0.003, write: 'set', renderMs: 5 }
+  const PHASE: Phase = { title: '', requestsPerS: 300, writeShare: 0.003, write: 'set', renderMs: 5, blockMs: 0 }
 
   /** The contenders `a` and `b` record their runs. Each run measures its own position in the record. */
   function recordedScheduler(warmUpMs: number, rounds: number) {
@@ -149,7 +149,7 @@ describe('the command', { tags: ['long'] }, () => {
       'Choose fewer with --only, or lower --members or --keys.'
     ],
     ['--phases fast', "Expected a phase to begin with max, or with 1 to 99999 requests a second, got 'fast'."],
-    ['--phases 300:paint=5', "Expected writes=, write= or render= in a phase, got 'paint=5'."]
+    ['--phases 300:paint=5', "Expected writes=, write=, render= or block= in a phase, got 'paint=5'."]
   ])('refuses %s', async (options, message) => {
     await expect(bench(...options.split(' '))).rejects.toMatchObject({
       code: 2,
@@ -164,7 +164,11 @@ describe('the command', { tags: ['long'] }, () => {
 
     type Rows = { contender: string; medians: Record<string, number> }[]
     const cases: { rows: Rows }[] = JSON.parse(readFileSync(file, 'utf8')).sections[0].cases
-    expect(cases.map(({ rows }) => rows.map(row => row.contender))).toEqual([CACHE_NAMES, CACHE_NAMES, CACHE_NAMES])
+    expect(cases.map(({ rows }) => rows.map(row => row.contender))).toEqual([
+      DEFAULT_CACHE_NAMES,
+      DEFAULT_CACHE_NAMES,
+      DEFAULT_CACHE_NAMES
+    ])
     const [readOnly, , memory] = cases.map(({ rows }) => rows) as [Rows, Rows, Rows]
     for (const { contender, medians } of readOnly) {
       expect(medians['CPU µs'], contender).toBeGreaterThan(0)

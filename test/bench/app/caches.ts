@@ -33,7 +33,8 @@ export interface AppCache {
 }
 
 export const CACHES = {
-  cachemesh,
+  cachemesh: (plan: CachePlan, load: Load) => cachemesh(plan, load, false),
+  'cachemesh-thread': (plan: CachePlan, load: Load) => cachemesh(plan, load, true),
   ioredis: ({ redisPath }: CachePlan, load: Load) => ioredis({ path: redisPath }, load),
   'node-redis': nodeRedis,
   bentocache: ({ redisPath, keys }: CachePlan, load: Load) => bentocache({ path: redisPath }, keys, load),
@@ -41,16 +42,19 @@ export const CACHES = {
 }
 export type CacheName = keyof typeof CACHES
 export const CACHE_NAMES = Object.keys(CACHES) as CacheName[]
+/** The variant with `thread: true` runs only on request. */
+export const DEFAULT_CACHE_NAMES = CACHE_NAMES.filter(name => name !== 'cachemesh-thread')
 
 export function needsRedis(name: CacheName): boolean {
-  return name !== 'cachemesh' && name !== 'lru-cache'
+  return !name.startsWith('cachemesh') && name !== 'lru-cache'
 }
 
-async function cachemesh({ members }: CachePlan, load: Load): Promise<AppCache> {
+async function cachemesh({ members }: CachePlan, load: Load, thread: boolean): Promise<AppCache> {
   const { createMesh } = await import('cachemesh')
-  const mesh = await createMesh({ name: 'app', log: false })
+  // Two contenders with the same name would form one mesh.
+  const mesh = await createMesh({ name: thread ? 'app-thread' : 'app', thread, log: false })
   const cache = meshCache(mesh, load)
-  await mesh.ready({ members, timeout: '2m' })
+  await mesh.ready({ members: thread ? 2 * members : members, timeout: '2m' })
   return cache
 }
 

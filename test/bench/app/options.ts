@@ -2,7 +2,7 @@
 import { totalmem } from 'node:os'
 import { commandLine, integerOption, namesOption, numberOption, refuse } from '../../support/command-line.ts'
 import { isInstalled } from '../processes.ts'
-import { CACHE_NAMES, type CacheName, needsRedis } from './caches.ts'
+import { CACHE_NAMES, type CacheName, DEFAULT_CACHE_NAMES, needsRedis } from './caches.ts'
 
 /** What a request reads. */
 export interface Mix {
@@ -24,6 +24,8 @@ export interface Phase {
   readonly write: 'set' | 'delete'
   /** Each request then blocks its process for so long, as rendering a page does. */
   readonly renderMs: number
+  /** Once a second, one of the processes blocks for so long. They take turns. */
+  readonly blockMs: number
 }
 
 export interface AppOptions {
@@ -51,15 +53,17 @@ const PHASES = 'max,max:writes=0.003,300,300:render=5,max:write=delete'
 const PROCESS_BYTES = { empty: 100e6, perKey: 3_500 }
 
 const USAGE = `Usage: npm run bench -- app [options]
-  --only NAME[,NAME]  ${CACHE_NAMES.join(', ')} (all)
+  --only NAME[,NAME]  ${CACHE_NAMES.join(', ')}
+                      (all but cachemesh-thread, which has thread: true)
   --mix NAME          shop: ten reads a request, 3 % writes; session: one read, 30 % writes (shop)
   --members N         processes of the application (4)
   --keys N            objects in the cache (${MIXES.shop.keys} for shop, ${MIXES.session.keys} for session)
-  --phases LIST       requests a second, or max; each may set writes, write and render for itself
+  --phases LIST       requests a second, or max; each may set writes, write, render and block for itself
                       (${PHASES})
   --writes SHARE      the share of writes among all cache calls (as in the mix)
   --write CALL        how a change reaches the cache: set or delete (set)
   --render MS         how long each request blocks its process (0)
+  --block MS          how long one of the processes blocks, once a second (0)
   --callers N         requests under way in each process at max (16)
   --warm SECONDS      of full load for each contender and each kind of write, while V8 compiles the code (20)
   --rounds N          turns of each contender in each phase (5)
@@ -67,7 +71,7 @@ const USAGE = `Usage: npm run bench -- app [options]
   --json FILE         also write the figures to this file`
 
 /** The options that a phase can set for itself, not yet checked. */
-type PhaseSettings = Record<'writes' | 'write' | 'render', string>
+type PhaseSettings = Record<'writes' | 'write' | 'render' | 'block', string>
 
 export function appOptions(): AppOptions {
   const text = { type: 'string' } as const
@@ -81,6 +85,7 @@ export function appOptions(): AppOptions {
       writes: text,
       write: { ...text, default: 'set' },
       render: { ...text, default: '0' },
+      block: { ...text, default: '0' },
       callers: { ...text, default: '16' },
       warm: { ...text, default: '20' },
       rounds: { ...text, default: '5' },
@@ -91,7 +96,7 @@ export function appOptions(): AppOptions {
   )
   const { writes, keys, ...reads } = MIXES[oneOf('mix', given.mix, ['shop', 'session'])]
   const mix = { ...reads, keys: count('keys', given.keys ?? `${keys}`, 1_000_000) }
-  const settings = { writes: given.writes ?? writes, write: given.write, render: given.render }
+  const settings = { writes: given.writes ?? writes, write: given.write, render: given.render, block: given.block }
   const options = {
     members: count('members', given.members, 64),
     callers: count('callers', given.callers, 1_000),
@@ -119,7 +124,7 @@ function checkMemory({ caches, members, mix }: AppOptions): void {
 }
 
 function cachesOf(only: string | undefined): readonly CacheName[] {
-  const caches = namesOption('only', only, CACHE_NAMES, USAGE)
+  const caches = only === undefined ? DEFAULT_CACHE_NAMES : namesOption('only', only, CACHE_NAMES, USAGE)
   if (!caches.some(needsRedis) || isInstalled('redis-server')) return caches
   return refuse('Expected redis-server on the PATH. Install it, or run with --only cachemesh,lru-cache.')
 }
@@ -131,20 +136,22 @@ function phaseOf(text: string, defaults: PhaseSettings, mix: Mix): Phase {
     refuse(`Expected a phase to begin with max, or with 1 to 99999 requests a second, got '${text}'.\n${USAGE}`)
   const settings = { ...defaults }
   for (const change of changes) {
-    const [, name, value = ''] = /^(writes|write|render)=(.*)$/.exec(change) ?? []
-    if (name === undefined) refuse(`Expected writes=, write= or render= in a phase, got '${change}'.\n${USAGE}`)
+    const [, name, value = ''] = /^(writes|write|render|block)=(.*)$/.exec(change) ?? []
+    if (name === undefined) refuse(`Expected writes=, write=, render= or block= in a phase, got '${change}'.\n${USAGE}`)
     settings[name as keyof PhaseSettings] = value
   }
   const writeShareMax = 1 / (mix.serialReads + mix.batchReads + 1)
   const writeShare = numberOption('writes', settings.writes, { min: 0, max: writeShareMax }, USAGE)
   const write = oneOf('write', settings.write, ['set', 'delete'])
   const renderMs = numberOption('render', settings.render, { min: 0, max: 1_000 }, USAGE)
+  const blockMs = numberOption('block', settings.block, { min: 0, max: 1_000 }, USAGE)
   const title = [
     rate === 'max' ? 'full load' : `${rate} requests a second`,
     `${Number((100 * writeShare).toPrecision(3))} % writes by ${write}`,
-    ...(renderMs > 0 ? [`${renderMs} ms of rendering`] : [])
+    ...(renderMs > 0 ? [`${renderMs} ms of rendering`] : []),
+    ...(blockMs > 0 ? [`a block of ${blockMs} ms each second`] : [])
   ].join(', ')
-  return { title, requestsPerS: rate === 'max' ? rate : Number(rate), writeShare, write, renderMs }
+  return { title, requestsPerS: rate === 'max' ? rate : Number(rate), writeShare, write, renderMs, blockMs }
 }
 
 function count(name: string, text: string, max: number): number {

@@ -62,5 +62,5 @@ export class TurnScheduler<M> {
 }
 
 function atFullLoad(phase: Phase): Phase {
-  return { ...phase, requestsPerS: 'max', renderMs: 0 }
+  return { ...phase, requestsPerS: 'max', renderMs: 0, blockMs: 0 }
 }

@@ -32,6 +32,8 @@ const KEY_PREFIX = 'product:'
 const BATCH_KEYS = 250
 /** V8 frees the memory of buffers in the background, after the collection that has found them dead. */
 const SWEEP_MS = 50
+const FIRST_BLOCK_MS = 300
+const BLOCK_EVERY_MS = 1_000
 const NEVER_NOTIFIED = new Int32Array(new SharedArrayBuffer(4))
 
 // This process exits even if the benchmark is interrupted.
@@ -69,6 +71,18 @@ async function perform(order: Order): Promise<unknown> {
 // ── requests ──
 
 async function run(phase: Phase, untilMs: number): Promise<void> {
+  await Promise.all([makeRequests(phase, untilMs), phase.blockMs > 0 && blockInTurn(phase.blockMs, untilMs)])
+}
+
+async function blockInTurn(blockMs: number, untilMs: number): Promise<void> {
+  const firstMs = nowMs() + FIRST_BLOCK_MS + plan.index * BLOCK_EVERY_MS
+  for (let dueMs = firstMs; dueMs + blockMs < untilMs; dueMs += plan.members * BLOCK_EVERY_MS) {
+    await sleep(Math.max(0, dueMs - nowMs()))
+    await render(blockMs)
+  }
+}
+
+async function makeRequests(phase: Phase, untilMs: number): Promise<void> {
   if (phase.requestsPerS !== 'max') return runAtRate(phase, phase.requestsPerS / plan.members, untilMs)
   await Promise.all(Array.from({ length: plan.callers }, () => runBackToBack(phase, untilMs)))
 }
