@@ -4,6 +4,7 @@ import './adapters/libp2p/transport.ts'
 import { answer, tell, tellEvery } from './adapters/data-thread.ts'
 import { noLog } from './base/ports/runtime.ts'
 import { madeAgain, makeMember, startMember } from './create.ts'
+import { MailboxWriter } from './features/thread/mailbox.ts'
 import type { ThreadAnswers, ThreadMessage } from './features/thread/threaded-member.ts'
 import type { LocalMember } from './member/local-member.ts'
 
@@ -12,7 +13,7 @@ const HEALTH_EVERY_MS = 500
 let member: LocalMember
 
 answer({
-  make: async ({ settings, sources, regions, application, named }) => {
+  make: async ({ settings, sources, regions, application, named, mailbox }) => {
     const remade = sources.map(madeAgain)
     const ofRegions = new Map(regions.map(([region, its]) => [region, its.map(madeAgain)]))
     // Two processes that start together look for each other before their threads listen. Both would begin alone.
@@ -20,6 +21,7 @@ answer({
     const ofApplication = { name: 'application', find }
     const log = { ...noLog, warn: tellLine('warn'), error: tellLine('error') }
     member = await makeMember({ ...settings, sources: [ofApplication, ...remade], regions: ofRegions, log })
+    new MailboxWriter(member.modules, mailbox, () => tell({ hasMail: true } satisfies ThreadMessage))
     return member.id
   },
   join: async () => {

@@ -2,7 +2,7 @@
  * The program of a member in an end-to-end test. It runs the commands that the test sends over IPC. The test is also
  * the origin: for each load, this process sends it a request.
  */
-import { existsSync } from 'node:fs'
+import { existsSync, writeFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
@@ -169,8 +169,11 @@ const commands = {
     for (const text of await Promise.all(outcomes)) tally[text] = (tally[text] ?? 0) + 1
     return tally
   },
-  async set(key: Key, value: unknown): Promise<void> {
-    await plain().set(key, value)
+  async set(key: Key, value: unknown, tags?: readonly string[]): Promise<void> {
+    await plain().set(key, value, { tags })
+  },
+  async invalidateTag(tag: string): Promise<void> {
+    await plain().invalidateTag(tag)
   },
   async setMany(entries: readonly (readonly [Key, unknown])[]): Promise<void> {
     await plain().setMany(entries)
@@ -247,6 +250,16 @@ const commands = {
   /** Blocks the event loop until this file exists. */
   async blockUntil(file: string): Promise<void> {
     while (!existsSync(file));
+  },
+  /**
+   * Reads the keys until near copies answer, and creates the file `blocked`. Then it blocks the event loop until the file
+   * `end` exists, and returns what its copies have before any message or timer has run.
+   */
+  async peekAfterBlock(keys: readonly Key[], blocked: string, end: string): Promise<unknown[]> {
+    while (keys.some(key => plain().peek(key) === undefined)) await plain().getMany(keys)
+    writeFileSync(blocked, '')
+    while (!existsSync(end));
+    return keys.map(key => plain().peek(key))
   },
   /** Renders pages one after the other. Each one reads ten of the keys, and then blocks for 120 to 200 ms. */
   async renderPages(pages: number, keys: readonly Key[]): Promise<void> {

@@ -4,7 +4,7 @@
  * @module-tag long
  */
 import { execFile } from 'node:child_process'
-import { writeFileSync } from 'node:fs'
+import { existsSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
@@ -79,6 +79,36 @@ describe('an application whose keys have a thread', () => {
         await make(key)
         expect((await reader.ask('get', key)).value).toBe(expected)
       }
+    }
+  })
+
+  it('delays no write while it is blocked, and reads no old value right after that', async () => {
+    const plan = { name: 'shop', thread: true, timeout: '60s' } as const
+    const [writer, reader] = [await processes.member(plan), await processes.member(plan)]
+    await allReady([writer, reader], 4)
+    const keys = Array.from({ length: 20 }, (_, i) => `key ${i}`)
+    const changes = {
+      set: () =>
+        writer.ask(
+          'setMany',
+          keys.map(key => [key, 'new'] as const)
+        ),
+      delete: () => Promise.all(keys.map(key => writer.ask('delete', key))),
+      tag: () => writer.ask('invalidateTag', 'sale'),
+      clear: () => writer.ask('clear')
+    }
+    const [blocked, end] = [join(processes.dir, 'blocked'), join(processes.dir, 'end')]
+    for (const [name, change] of Object.entries(changes)) {
+      await Promise.all(keys.map(key => writer.ask('set', key, 'old', ['sale'])))
+      const peeked = reader.ask('peekAfterBlock', keys, blocked, end)
+      await until('the reader is blocked', async () => existsSync(blocked))
+      await change()
+      writeFileSync(end, '')
+      const values = await peeked
+      expect(values, name).not.toContain('old')
+      // A write that had waited for the reader would have outlasted its leases, and no copy would answer.
+      if (name === 'set') expect(values).toContain('new')
+      for (const file of [blocked, end]) rmSync(file)
     }
   })
 

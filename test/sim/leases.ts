@@ -4,6 +4,7 @@
  *
  * - None. No read is stale, no call fails, no write waits for a lease, and near copies answer many reads.
  * - A member without keys fails. The same holds, also for its own reads. If it is frozen, writes wait for one lease, once.
+ *   If its thread confirms for it, they do not wait at all.
  * - The lanes to a member without keys are full, so it gets no invalidations. No read is stale, but writes wait or fail.
  * - A member joins and gains its weight, or loses it and leaves. Only a read of a key that has moved may lag, by one lease.
  * - A member with keys fails. Any read may lag by one lease. No read with a loader fails, and a frozen primary causes no
@@ -11,6 +12,7 @@
  */
 import type { Random } from '../../lib/base/ports/runtime.ts'
 import { type Cluster, cluster, type MemberOptions } from '../../lib/testing.ts'
+import { pairWithThread } from '../support/data-thread.ts'
 import { refuseInvalidations } from '../support/full-lane.ts'
 import { mesh, times } from '../support/scenario.ts'
 import { LEASE_MS, Violation } from './checkers/checker.ts'
@@ -26,6 +28,8 @@ type Fault = 'none' | (typeof HOLDER_FAULTS)[number] | (typeof PRIMARY_FAULTS)[n
 
 /** A member is more patient with the others in its first 5 s, and would ask no backup. */
 const FORM_MS = 6_000
+/** The fault of a holder hits the first member without keys. */
+const THREAD_OF_VICTIM = 0
 const WAIT_MS_MAX = 10_000
 const PAUSE_MS_MAX = 40
 /** A fault lasts for seconds. Fewer calls keep its history cheap. */
@@ -44,7 +48,10 @@ export interface LeaseKnobs extends CallKnobs {
   readonly dataMembers: number
   /** Members of weight 0. */
   readonly keyless: number
-  /** As with `thread: true`: the data members declare no cache and make no call. */
+  /**
+   * As with `thread: true`: the data members declare no cache and make no call. Each one confirms the invalidations of one
+   * member without keys, until either of the two restarts.
+   */
   readonly threads: boolean
   /** The share of the steps that change a key. */
   readonly changeShare: number
@@ -131,6 +138,9 @@ class LeaseHistory implements History {
     })
     const faults = { delayMsMax, gossipLoss: lostGossip, gossipDuplication: 0.1, bytesPerSecond: 20_000_000 }
     this.#t = cluster(this.#members.length, { seed, options, faults, newIds: true })
+    if (this.#knobs.threads)
+      for (let thread = 0; thread < Math.min(dataMembers, keyless); thread++)
+        pairWithThread(this.#t, dataMembers + thread, thread)
     this.#calls = new LeaseCalls(this.#t, this.#knobs, call => this.#judge(call))
   }
 
@@ -238,8 +248,9 @@ class LeaseHistory implements History {
   }
 
   async #fillLanes(): Promise<void> {
-    const { dataMembers, frozenMs } = this.#knobs
-    const ends = times(dataMembers, primary => refuseInvalidations(this.#t, primary, this.#victim))
+    const { dataMembers, frozenMs, threads } = this.#knobs
+    const recipient = threads ? THREAD_OF_VICTIM : this.#victim
+    const ends = times(dataMembers, primary => refuseInvalidations(this.#t, primary, recipient))
     await this.#callFor(frozenMs)
     for (const end of ends) end()
   }
@@ -281,7 +292,7 @@ class LeaseHistory implements History {
   // ── checks besides freshness ──
 
   #judge({ what, member, cache, kind, beganMs, error }: EndedCall): void {
-    const { fault } = this.#knobs
+    const { fault, threads } = this.#knobs
     const endedMs = this.#t.now
     const isAfterFault = endedMs >= this.#faultBeganMs
     if (isAfterFault && member === this.#victim && beganMs <= this.#faultEndedMs) return
@@ -289,7 +300,7 @@ class LeaseHistory implements History {
     if (error !== undefined && (!mayFail || (kind === 'read' && cache === 'loaded')))
       throw new Violation('no call fails', `${what}, begun at ${beganMs}, got ${error.message}`)
     if (kind !== 'write' || (mayFail && !isMove(fault))) return
-    const isFrozen = isAfterFault && (fault === 'freeze holder' || fault === 'suspend holder')
+    const isFrozen = isAfterFault && !threads && (fault === 'freeze holder' || fault === 'suspend holder')
     const waitsUntilMs = isFrozen ? Math.max(beganMs, this.#faultBeganMs + LEASE_MS) : beganMs
     if (endedMs > waitsUntilMs + (isAfterFault && isMove(fault) ? MOVING_WRITE_MS_MAX : WRITE_MS_MAX))
       throw new Violation(

@@ -30,8 +30,8 @@ export type PlacedRecordKey = Pick<StoredRecord, 'namespace' | 'key' | 'partitio
 
 export interface HeldKey extends PlacedRecordKey {
   leases: readonly ReadLease[]
-  /** Counts the leases that were granted with this key. */
-  grants: number
+  /** The number of the primary's last invalidation, of any key, when it last granted a copy of this one. */
+  grantedAfter: number
   /** The last message to the holders has emptied their copies. */
   isEmpty: boolean
   /** The reads of other members that this primary knows of. Refills do not count. */
@@ -111,7 +111,7 @@ export class HolderTable {
   }
 
   #add(name: string, { namespace, key, partition }: PlacedRecordKey): HeldKey | undefined {
-    const held = { namespace, key, partition, leases: NO_LEASES, grants: 0, isEmpty: false, reads: 0, untilMs: 0 }
+    const held = { namespace, key, partition, leases: NO_LEASES, grantedAfter: 0, isEmpty: false, reads: 0, untilMs: 0 }
     this.#keys.set(name, held)
     this.#trim()
     if (this.#cancelExpiry === undefined) this.#expireAfter(copyLifeMs(this.#deps))

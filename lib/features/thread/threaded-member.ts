@@ -4,9 +4,11 @@
  *     application                         thread (`data-thread.ts`)
  *     Mesh, Cache, loaders, near copies   keys and backups
  *     member of weight 0   ── a link ──   member
+ *                          ◀─ mailbox ──
  *
- * Both are ordinary members, and the mesh does not know that they belong together. This file only adds what the
- * application expects of its process as a whole: it starts and leaves with its keys, and its health is that of both.
+ * Both are ordinary members, except that the thread confirms the invalidations of near copies (`mailbox.ts`). This file
+ * adds what the application expects of its process as a whole: it starts and leaves with its keys, and its health is
+ * that of both.
  */
 import { type Health, type HealthCheck, healthOfBoth } from '../../api/health.ts'
 import type { Mesh, ReadyOptions } from '../../api/mesh.ts'
@@ -21,6 +23,7 @@ import type { Ports } from '../../member/build-context.ts'
 import type { MakeFeature } from '../../member/build-member.ts'
 import type { LeaveTime } from '../../member/leave.ts'
 import { LocalMember } from '../../member/local-member.ts'
+import { type Mailbox, MailboxReader } from './mailbox.ts'
 
 /** This member has so long to finish its calls, however long the keys took to move. */
 const LEAVE_MS_MIN = 50
@@ -48,6 +51,7 @@ export type ThreadAnswers = {
     readonly regions: readonly (readonly [string, readonly Remake[]])[]
     readonly application: readonly Address[]
     readonly named: readonly Address[]
+    readonly mailbox: Mailbox
   }): Promise<PeerId>
   join(options: undefined): Promise<Health>
   ready(options: ReadyOptions): Promise<void>
@@ -59,11 +63,14 @@ export interface ThreadMessage {
   readonly held?: Rebalanced
   /** The near copies of the application may use the rest of `memory`. */
   readonly storeBytes?: number
+  /** The mailbox has new messages. */
+  readonly hasMail?: boolean
   readonly line?: { readonly level: 'warn' | 'error'; readonly fields: object; readonly message: string }
 }
 
 export class ThreadedMember extends LocalMember {
   readonly #thread: Thread<ThreadAnswers>
+  readonly #mailboxReader = new MailboxReader(this.modules)
   /** Undefined until the thread has joined, and after it has left. */
   #threadHealth: Health | undefined
   #threadHeld = NOTHING
@@ -88,8 +95,9 @@ export class ThreadedMember extends LocalMember {
     const regions = [...others].map(([region, its]) => [region, remakesOf(its)] as const)
     const { membership } = this.modules
     const [application, named] = [membership.self.addresses, membership.discovery.named]
+    const { mailbox } = this.#mailboxReader
     // The id must be known before the first link. Otherwise the thread would count as another process.
-    membership.companion = await this.#thread.ask('make', { settings, sources, regions, application, named })
+    membership.companion = await this.#thread.ask('make', { settings, sources, regions, application, named, mailbox })
     this.#threadHealth = await this.#thread.ask('join', undefined)
     this.#checkLater()
   }
@@ -105,11 +113,12 @@ export class ThreadedMember extends LocalMember {
     })
   }
 
-  hear({ health = this.#threadHealth, held = this.#threadHeld, storeBytes, line }: ThreadMessage): void {
+  hear({ health = this.#threadHealth, held = this.#threadHeld, storeBytes, hasMail, line }: ThreadMessage): void {
     this.#silentChecks = 0
     this.#threadHealth = health
     this.#threadHeld = held
     if (storeBytes !== undefined) this.modules.memoryBudget.setThreadStoreBytes(storeBytes)
+    if (hasMail) this.#mailboxReader.notified()
     if (line !== undefined) this.modules.log[line.level](line.fields, line.message)
   }
 

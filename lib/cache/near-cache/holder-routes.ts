@@ -1,0 +1,73 @@
+/**
+ * Chooses the path from a primary to each holder of near copies (near-cache.md N8).
+ *
+ *   a holder without a data thread      ─▶ link to the holder
+ *   a holder with `thread: true`        ─▶ link to its thread ─▶ mailbox
+ *   the application of this very thread ─▶ mailbox
+ *
+ * A thread confirms invalidations while its application is blocked. If the thread is unavailable, the holder confirms
+ * them itself. Messages may be reordered when the path changes, so a copy accepts no version below its own.
+ */
+import type { PeerId } from '../../base/ports/transport.ts'
+import type { MessageOf } from '../../cluster/rpc/messages.ts'
+import type { Context } from '../../cluster/topology/context.ts'
+
+export type HolderMessage = MessageOf<'invalidate' | 'fill'>
+export type HolderRoutesDeps = Pick<Context, 'links' | 'outbox' | 'topology'>
+
+interface LocalHolder {
+  readonly holder: PeerId
+  /** When this returns, the holder applies the message before its next read. */
+  readonly deliver: (message: HolderMessage) => void
+}
+
+export class HolderRoutes {
+  readonly #deps: HolderRoutesDeps
+  readonly #threadByHolder = new Map<PeerId, PeerId>()
+  readonly #holderByThread = new Map<PeerId, PeerId>()
+  #local: LocalHolder | undefined
+
+  constructor(deps: HolderRoutesDeps) {
+    this.#deps = deps
+    deps.links.listen(['confirmsFor'], (thread, { holder }) => this.#addThread(thread, holder))
+    deps.links.down.on(peer => this.#removeThread(peer))
+  }
+
+  #addThread(thread: PeerId, holder: PeerId): void {
+    this.#removeThread(thread)
+    this.#threadByHolder.set(holder, thread)
+    this.#holderByThread.set(thread, holder)
+  }
+
+  #removeThread(thread: PeerId): void {
+    const holder = this.#holderByThread.get(thread)
+    if (holder !== undefined) this.#threadByHolder.delete(holder)
+    this.#holderByThread.delete(thread)
+  }
+
+  /** This member is the data thread of the holder. */
+  setLocalHolder(local: LocalHolder): void {
+    this.#local = local
+  }
+
+  /** The holder for which a confirmation from this peer counts. */
+  holderBehind(peer: PeerId): PeerId {
+    return this.#holderByThread.get(peer) ?? peer
+  }
+
+  /** A message that is `delivered` needs no confirmation. One that is `sent` may be lost. */
+  send(holder: PeerId, message: HolderMessage): 'delivered' | 'sent' {
+    if (holder === this.#local?.holder) {
+      this.#local.deliver(message)
+      return 'delivered'
+    }
+    this.#deps.outbox.post(this.#recipientFor(holder), 0, message)
+    return 'sent'
+  }
+
+  /** A thread leaves before its application, and would lose the invalidations that are in flight by then. */
+  #recipientFor(holder: PeerId): PeerId {
+    const thread = this.#threadByHolder.get(holder)
+    return thread !== undefined && this.#deps.topology.recordOf(thread)?.status === 'alive' ? thread : holder
+  }
+}
