@@ -13,7 +13,7 @@ const WINDOW_MS = 60_000
 /** A process that blocks its event loop for 100 ms twice a second has about thirty late ticks in a minute. */
 const LATE_TICKS_MAX = 15
 
-const BLOCKED = `the event loop of this process was blocked for more than ${LATE_MS} ms again and again in the last minute, and other processes wait for its keys meanwhile; look for what blocks it, or give the keys a thread of their own with createMesh({ thread: true })`
+const BLOCKED = `the event loop of this process was blocked for more than ${LATE_MS} ms again and again in the last minute, and other processes wait meanwhile: for its keys, and for it to confirm their writes; look for what blocks it, or let a separate thread answer them with createMesh({ thread: true })`
 const STARVED =
   'this process gets too little CPU time: it ran late again and again in the last minute, though it computed little, and other processes wait for its keys meanwhile; give its machine or container more CPU time. If there is enough, look for calls that wait, such as execSync'
 
