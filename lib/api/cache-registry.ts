@@ -70,7 +70,7 @@ export class CacheRegistry {
     for (const option of LIFETIMES) this.#deps.shortTtls.check(options?.[option], option, 'cache', name)
     if (known !== undefined && !known.definition.isBare) checkRedefinition(known.definition, definition, 'cache')
     // A declaration without one of these functions keeps that of the declaration before.
-    const { load, loadMany, writer, merge, tagsOf, counters } = known?.definition ?? {}
+    const { load, loadMany, writer, merge, tagsOf, isExpectedError, counters } = known?.definition ?? {}
     const { serializer } = options?.codec === undefined ? (known?.definition ?? definition) : definition
     const current = {
       ...definition,
@@ -80,6 +80,7 @@ export class CacheRegistry {
       loadMany: definition.load === undefined ? loadMany : this.#detached(definition.loadMany),
       writer: definition.writer ?? writer,
       tagsOf: definition.tagsOf ?? tagsOf,
+      isExpectedError: definition.isExpectedError ?? isExpectedError,
       serializer,
       codec: withCompression(serializer, this.#deps.compressor, definition.compress),
       merge: options?.merge === 'latest' ? undefined : (this.#detachedMerge(definition.merge) ?? merge)

@@ -93,7 +93,7 @@ export interface Cache<V, K extends Key = string> {
    *
    * @param load Computes the value. It runs in the process of the first caller, in that caller's async context.
    * @throws `ERR_MESH_LOAD` if the loader fails. The error is a `LoadError`, and its `cause` describes what the loader
-   *   threw.
+   *   threw. An expected error, such as a 404, is thrown without this wrapper: see the option `isExpectedError`.
    * @throws `ERR_MESH_LOAD_TIMEOUT` if the loader takes longer than `loadTimeout`.
    * @throws `ERR_MESH_BACKOFF` if the last load of this key has just failed, or the circuit breaker is open.
    * @example
@@ -388,7 +388,7 @@ export interface LoadingCache<R, K extends Key = string>
    * failure.
    *
    * @throws `ERR_MESH_LOAD` if the loader fails. The error is a `LoadError`, and its `cause` describes what the loader
-   *   threw.
+   *   threw. An expected error, such as a 404, is thrown without this wrapper: see the option `isExpectedError`.
    * @throws `ERR_MESH_LOAD_TIMEOUT` if the loader takes longer than `loadTimeout`.
    * @throws `ERR_MESH_BACKOFF` if the last load of this key has just failed, or the circuit breaker is open.
    * @example
@@ -419,7 +419,7 @@ export interface LoadingCache<R, K extends Key = string>
    *
    * @returns The loaded value.
    * @throws `ERR_MESH_LOAD` if the loader fails. The error is a `LoadError`, and its `cause` describes what the loader
-   *   threw.
+   *   threw. An expected error, such as a 404, is thrown without this wrapper: see the option `isExpectedError`.
    * @throws `ERR_MESH_LOAD_TIMEOUT` if the loader takes longer than `loadTimeout`.
    * @throws `ERR_MESH_BACKOFF` if the last load of this key has just failed, or the circuit breaker is open.
    * @example

@@ -41,7 +41,7 @@ export const ERROR_CODES = {
     todo: 'Declare it only once. `sharedMesh` returns the existing mesh.'
   },
   ERR_MESH_LOAD: {
-    when: 'The loader failed. `cause` describes its error, in the same form whichever process ran the loader. `member` is the id of that process.',
+    when: 'The loader failed. `cause` describes its error, in the same form whichever process ran the loader. `member` is the id of that process, and `status` and `statusCode` are those of the cause. [Expected errors](../concepts/loading.md#expected-errors) are not wrapped.',
     retryable: true,
     todo: 'Check `cause`.'
   },
@@ -155,6 +155,10 @@ export class MeshError extends Error {
    * `ERR_MESH_BACKUPS` or `ERR_MESH_PARTIAL`.
    */
   readonly outcome?: 'unknown'
+  /** The HTTP status of the loader's error, if it has one. Express and Fastify then respond with it. */
+  declare readonly status?: number
+  /** The same, if the loader's error has it under this name. */
+  declare readonly statusCode?: number
   readonly [BRAND] = true
 
   constructor(code: ErrorCode, message: string, detail: ErrorDetail = {}) {

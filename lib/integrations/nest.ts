@@ -25,7 +25,7 @@ import {
   type MeshOptions,
   sharedMesh
 } from '../index.ts'
-import { answerOf, exceptionOf, isAnswer, portable, thrownElsewhere } from './nest/exceptions.ts'
+import { isClientError, original, portable, thrownElsewhere } from './nest/exceptions.ts'
 import { checkMesh } from './shared/check-mesh.ts'
 import { exactTtl } from './shared/exact-ttl.ts'
 import { addUser, leaveIfLast } from './shared/mesh-users.ts'
@@ -162,21 +162,21 @@ export class MeshCacheManager implements Cache {
   /** The versions of values that were refreshed, so that no process does it again. */
   readonly #refreshes: MeshCache<true, [key: string, version: string]>
   readonly #ttl: Duration | 'forever'
-  /** A codec of the application knows only its own values. So it gets no answers, and they count as failures. */
-  readonly #hasCodec: boolean
   /** The functions of `wrap` that run in this process, by key. */
   readonly #running = new Map<string, Promise<unknown>>()
 
   constructor(mesh: Mesh, options: CacheManagerOptions = {}) {
     checkMesh(mesh)
-    const { codec, tags, loadTimeout = LIKE_CACHE_MANAGER.loadTimeout } = options
+    const { isExpectedError = isClientError, loadTimeout = LIKE_CACHE_MANAGER.loadTimeout } = options
     const ttl = options.ttl === 0 || options.ttl === undefined ? 'forever' : options.ttl
     this.#mesh = mesh
     this.#ttl = ttl
-    this.#hasCodec = codec !== undefined
-    const tagsOf: typeof tags = tags && ((value, key) => (isAnswer(value) ? [] : tags(value, key)))
-    this.#cache = mesh.cache<unknown>(CACHE_NAME, { ...LIKE_CACHE_MANAGER, ...options, ttl, tags: tagsOf })
-    this.#refreshes = mesh.cache(`${CACHE_NAME} refreshes`, { ...LIKE_CACHE_MANAGER, loadTimeout, ttl: '10s' })
+    const loading = {
+      loadTimeout,
+      isExpectedError: (error: unknown) => isExpectedError(original(error) as never)
+    }
+    this.#cache = mesh.cache<unknown>(CACHE_NAME, { ...LIKE_CACHE_MANAGER, ...options, ...loading, ttl })
+    this.#refreshes = mesh.cache(`${CACHE_NAME} refreshes`, { ...LIKE_CACHE_MANAGER, ...loading, ttl: '10s' })
   }
 
   get = <T>(key: string): Promise<T | undefined> =>
@@ -233,18 +233,13 @@ export class MeshCacheManager implements Cache {
         store({ ttl: this.#ttlOf(ttl, value) })
         return value
       })
-      return own.catch(error => {
-        const answer = this.#hasCodec ? undefined : answerOf(error)
-        if (answer === undefined) throw portable(error)
-        store(false)
-        return answer
-      })
+      return own.catch(error => Promise.reject(portable(error)))
     }
     try {
-      const value = await this.#cache.getOrSet(shortKey(key), load)
-      return isAnswer(value) ? (own ?? Promise.reject(exceptionOf(value))) : value
+      return await this.#cache.getOrSet(shortKey(key), load)
     } catch (error) {
-      const isFinal = FINAL.some(code => isMeshError(error, code))
+      // An error of another class is an expected error of the function.
+      const isFinal = !isMeshError(error) || FINAL.some(code => error.code === code)
       if (!isFinal) this.#events.emit('get', { key, error })
       if (own === undefined && isFinal) throw thrownElsewhere(error as Error)
       if (own === undefined) return this.#running.get(key) ?? this.#run(key, fn)
@@ -265,23 +260,24 @@ export class MeshCacheManager implements Cache {
 
   /** Replaces a value that soon expires. One process of the mesh does so for each version of the value. */
   async #refresh(key: string, fn: () => unknown, { ttl }: WrapOptions, { version }: Entry<unknown>): Promise<void> {
-    const load = async ({ store }: LoadContext): Promise<true> => {
+    let ownError: unknown
+    const load = async (): Promise<true> => {
       try {
         const value = await fn()
         // If the value has changed or was deleted meanwhile, it stays so.
         await this.#cache.compareAndSet(shortKey(key), version, value, { ttl: this.#ttlOf(ttl, value) })
         this.#events.emit('refresh', { key, value })
+        return true
       } catch (error) {
-        if (answerOf(error) === undefined) throw error
-        store(false)
-        this.#events.emit('refresh', { key, error })
+        ownError = error
+        throw error
       }
-      return true
     }
     try {
       await this.#refreshes.getOrSet([shortKey(key), version], load)
     } catch (error) {
-      this.#events.emit('refresh', { key, error })
+      // The mesh throws a copy, which has lost its class.
+      this.#events.emit('refresh', { key, error: ownError ?? error })
     }
   }
 

@@ -3,7 +3,7 @@
  *
  * A load often runs in another process than its caller. Unchanged errors would make `instanceof NotFound` true for one
  * key in N, when the load ran in the caller's process. So each error is taken apart and rebuilt, even if it never
- * leaves the process. It keeps its name, message, code, three causes, and its own fields that are strings, numbers or
+ * leaves the process. It keeps its name, message, code, three causes, and its fields that are strings, numbers or
  * booleans. Objects in fields stay here: drivers keep requests with passwords there, and errors end up in logs.
  *
  * Encoding trusts no part of an error. Decoding accepts any text, because it may come from another process.
@@ -11,7 +11,7 @@
 import { cutText } from '../cut-text.ts'
 import { attempt, errorText, fieldOf, isObject, NAME_UNITS_MAX, TEXT_UNITS_MAX, textOr } from '../thrown.ts'
 
-/** The largest encoded failure, in bytes of UTF-8. A longer one is reduced to name, code and a part of the message. */
+/** The largest encoded failure, in bytes of UTF-8. A longer one is reduced to name, code, status and a part of the message. */
 export const FAILURE_BYTES_MAX = 8 * 1024
 
 /** A rebuilt error of a loader. */
@@ -25,6 +25,8 @@ const SHORT_MESSAGE_UNITS_MAX = 1_000
 
 /** The first two are encoded apart from the fields. The others may be raw HTTP text, with credentials. */
 const RESERVED_FIELDS = new Set(['stack', 'cause', 'request', 'response', 'headers', 'config', 'options'])
+
+const STATUS_FIELDS = ['status', 'statusCode']
 
 /** The JSON of a failure. Fields of the application stand beside these. */
 interface Encoded {
@@ -40,12 +42,19 @@ export function encodeFailure(thrown: unknown): string {
   const text = JSON.stringify(whole)
   if (Buffer.byteLength(text) <= FAILURE_BYTES_MAX) return text
   const { name, message, code } = whole
-  return JSON.stringify({ name, message: cutText(message, SHORT_MESSAGE_UNITS_MAX), code })
+  return JSON.stringify({ ...statusOf(thrown), name, message: cutText(message, SHORT_MESSAGE_UNITS_MAX), code })
 }
 
 export function decodeFailure(text: string): LoadFailure {
   const encoded = text.length <= FAILURE_BYTES_MAX ? attempt((): unknown => JSON.parse(text)) : undefined
   return rebuild(isObject(encoded) ? encoded : { message: 'the loader failed; how is not known' }, CAUSES_MAX)
+}
+
+/** The numbers in `status` and `statusCode`, where HTTP clients and frameworks keep the status of an error. */
+export function statusOf(thrown: unknown): { readonly status?: number; readonly statusCode?: number } {
+  if (!isObject(thrown)) return {}
+  const fields = STATUS_FIELDS.map(name => [name, fieldOf(thrown, name)])
+  return Object.fromEntries(fields.filter(([, value]) => Number.isInteger(value)))
 }
 
 function describe(thrown: unknown, causesLeft: number): Encoded & { readonly message: string } {
@@ -54,6 +63,7 @@ function describe(thrown: unknown, causesLeft: number): Encoded & { readonly mes
   const cause = fieldOf(thrown, 'cause')
   return {
     ...fieldsOf(thrown),
+    ...statusOf(thrown),
     name: textOr('Error', fieldOf(thrown, 'name'), NAME_UNITS_MAX),
     message,
     code: flat(fieldOf(thrown, 'code'), NAME_UNITS_MAX),
@@ -73,8 +83,15 @@ function stackFrames(stack: unknown): string | undefined {
 }
 
 function fieldsOf(object: object): Record<string, unknown> {
-  const names = attempt(() => Object.keys(object).slice(0, FIELDS_MAX).filter(isFieldName)) ?? []
+  const names = attempt(() => enumerableNames(object).filter(isFieldName)) ?? []
   return Object.fromEntries(names.map(name => [name, flat(fieldOf(object, name), TEXT_UNITS_MAX)]))
+}
+
+/** Inherited names count too, because `http-errors` keeps fields such as `expose` in the prototype. */
+function enumerableNames(object: object): string[] {
+  const names: string[] = []
+  for (const name in object) if (names.push(name) === FIELDS_MAX) break
+  return names
 }
 
 function rebuild(encoded: Encoded, causesLeft: number): LoadFailure {

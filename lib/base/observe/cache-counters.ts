@@ -39,7 +39,7 @@ export interface CacheStats {
   readonly writes: number
   /** Keys that callers of this process have asked to delete, with a value or without. */
   readonly deletes: number
-  /** Loads that ran in this process, by reason and result. */
+  /** Loads that ran in this process, by reason and result. `absent` counts null, undefined and expected errors. */
   readonly loads: {
     readonly [reason in (typeof LOAD_REASONS)[number]]: { readonly [result in LoadResultName]: number }
   }

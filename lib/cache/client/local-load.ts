@@ -19,6 +19,7 @@ import { ANSWERS_WITHIN_MS } from '../../cluster/rpc/client.ts'
 import { type Deadlines, Wait } from '../../cluster/rpc/deadlines.ts'
 import { mayBeStale } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
+import { isOriginAnswer } from '../loading/run-loader.ts'
 import type { Primary } from '../primary/primary.ts'
 import { isNoAnswer } from './call-errors.ts'
 import type { Answer, FailedLoad, OpenRead, SessionVersions } from './read-request.ts'
@@ -144,7 +145,7 @@ export class LocalLoad extends Wait {
   }
 
   #loaded(answer: Answer | FailedLoad | undefined): void {
-    const hasFailed = answer !== undefined && 'failed' in answer
+    const hasFailed = answer !== undefined && 'failed' in answer && !isOriginAnswer(answer.failed)
     if (hasFailed && !this.hasMeshFailed) {
       this.#failure = answer
       const { definition, freshness } = this.#read.request

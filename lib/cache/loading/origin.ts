@@ -29,6 +29,7 @@ import {
   chosenOf,
   failed,
   isLoaderFailure,
+  isOriginAnswer,
   type LoadDeps,
   type LoadResult,
   type LoadRun,
@@ -36,7 +37,8 @@ import {
   loaded,
   NESTED_LOADS,
   previousEntry,
-  refused
+  refused,
+  threw
 } from './run-loader.ts'
 
 const WINDOW_MS = 2
@@ -135,7 +137,7 @@ export class Origin {
 
 function nameOf({ code, negative, isAborted }: LoadResult): LoadResultName {
   if (isAborted) return 'aborted'
-  if (code === 'value') return negative ? 'absent' : 'value'
+  if (code === 'value' || code === 'expectedError') return negative ? 'absent' : 'value'
   if (code === 'ERR_MESH_LOAD_TIMEOUT') return 'timeout'
   return code === 'ERR_MESH_OVERLOADED' || code === 'ERR_MESH_BACKOFF' ? 'refused' : 'failed'
 }
@@ -277,16 +279,11 @@ class LoaderCall {
       .then(results => {
         if (Array.isArray(results) || results instanceof Map) results.forEach(disregard)
         // Without one result for each key, it is unclear which result belongs to which key.
-        if (!Array.isArray(results) || results.length !== length) return this.#fail(wrongResults(results, length))
-        const loadMs = clock.monotonic() - beganMs
-        this.#settle(({ run, chosen }, index) => {
-          const value: unknown = results[index]
-          return value instanceof Error ? failed(value) : loaded(this.#deps, run, value, chosen, loadMs)
-        })
-        // A few bad rows do not show that the origin fails. A hole in the results is a missing row.
-        return this.#loads.every((_, index) => results[index] instanceof Error) ? 'failed' : 'ok'
+        if (!Array.isArray(results) || results.length !== length)
+          return this.#settleAll(failed(wrongResults(results, length)))
+        return this.#settleEach(results, clock.monotonic() - beganMs)
       })
-      .catch((thrown: unknown) => this.#fail(thrown))
+      .catch((thrown: unknown) => this.#settleAll(threw(this.#definition, thrown)))
     // The listeners of the signal may call the cache. So they run when the load has completed, and no read can join it.
     const abort = (): void => void Promise.resolve().then(() => this.#aborter.abort(new Error(ABORTED.failure)))
     return { over, abort }
@@ -341,18 +338,26 @@ class LoaderCall {
     return context as LoadContext
   }
 
-  #fail(thrown: unknown): 'failed' {
-    this.#settle(() => failed(thrown))
-    return 'failed'
+  /** Returns the outcome for the circuit breaker. A few bad rows do not show that the origin fails. */
+  #settleEach(values: readonly unknown[], loadMs: number): 'ok' | 'failed' {
+    // A hole in the array is a missing row.
+    const errors = Array.from(values, value => (value instanceof Error ? threw(this.#definition, value) : undefined))
+    this.#settle(({ run, chosen }, index) => errors[index] ?? loaded(this.#deps, run, values[index], chosen, loadMs))
+    return errors.every(error => error !== undefined && isLoaderFailure(error)) ? 'failed' : 'ok'
   }
 
-  /** One value shows that the loader works, even if other keys of the call have failed. */
+  #settleAll(result: LoadResult): 'ok' | 'failed' {
+    this.#settle(() => result)
+    return isLoaderFailure(result) ? 'failed' : 'ok'
+  }
+
+  /** One answer shows that the loader works, even if other keys of the call have failed. */
   #settle(resultOf: (load: KeyLoad, index: number) => LoadResult): void {
     let isWorking: boolean | undefined
     for (const [index, load] of this.#loads.entries()) {
       if (!load.isWanted) continue
       const result = resultOf(load, index)
-      if (result.code === 'value') isWorking = true
+      if (isOriginAnswer(result)) isWorking = true
       else if (isLoaderFailure(result)) isWorking ??= false
       load.settle(result)
     }

@@ -8,7 +8,7 @@
 
 import { NO_BYTES } from '../../base/bytes.ts'
 import { uncompressedLength } from '../../base/codec/compression.ts'
-import { decodeFailure, encodeFailure } from '../../base/codec/errors.ts'
+import { decodeFailure, encodeFailure, statusOf } from '../../base/codec/errors.ts'
 import type { Key } from '../../base/codec/keys.ts'
 import { decodeTags } from '../../base/codec/tags.ts'
 import { Undecodable, VALUE_BYTES_MAX } from '../../base/codec/values.ts'
@@ -16,6 +16,7 @@ import { cutText } from '../../base/cut-text.ts'
 import { got, isMeshError, LoadError, MeshError } from '../../base/errors.ts'
 import type { ThrottledLog } from '../../base/observe/log.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
+import { errorText } from '../../base/thrown.ts'
 import { ttlMs } from '../../base/units.ts'
 import type { LoadOutcome, LoadReason, PreviousValue } from '../../cluster/rpc/messages.ts'
 import type { Runtime } from '../../cluster/rpc/runtime.ts'
@@ -72,6 +73,9 @@ export interface LoadRun {
 }
 
 class LateLoad extends Error {}
+
+/** Not Found and Gone. */
+const EXPECTED_STATUSES: readonly unknown[] = [404, 410]
 
 /** The longest part of a key in a message. `error.key` has the whole key. */
 const KEY_UNITS_MAX = 100
@@ -216,9 +220,27 @@ function jittered(deps: LoadDeps, definition: CacheDefinition, keepMs: number): 
   return keepMs === Number.POSITIVE_INFINITY ? keepMs : keepMs * (1 - definition.jitter * deps.random.float())
 }
 
-/** The result for anything that the loader threw, even a `MeshError` from another cache. */
-export function failed(error: unknown): LoadResult {
+/**
+ * The result for anything that the loader threw, even a `MeshError` from another cache. An expected error is treated
+ * like a missing row that is not cached: it removes the old value (loads.md F13).
+ */
+export function threw({ isExpectedError = hasExpectedStatus }: CacheDefinition, error: unknown): LoadResult {
   if (error instanceof LateLoad) return refused('ERR_MESH_LOAD_TIMEOUT', error.message)
+  try {
+    return isExpectedError(error)
+      ? { ...refused('expectedError', encodeFailure(error)), negative: true }
+      : failed(error)
+  } catch (thrown) {
+    const message = `${errorText(error, 'the loader')}; isExpectedError then threw: ${errorText(thrown)}`
+    return failed(new Error(message, { cause: error }))
+  }
+}
+
+function hasExpectedStatus(error: unknown): boolean {
+  return Object.values(statusOf(error)).some(status => EXPECTED_STATUSES.includes(status))
+}
+
+export function failed(error: unknown): LoadResult {
   return refused('ERR_MESH_LOAD', encodeFailure(error))
 }
 
@@ -226,9 +248,14 @@ export function refused(code: LoadOutcome['code'], failure: string): LoadResult 
   return { code, failure, bytes: NO_BYTES, negative: false, ttlMs: 0, keep: undefined, backups: 0 }
 }
 
-/** False for a value, and for a load that the gate or a backoff has refused. */
-export function isLoaderFailure({ code }: LoadOutcome): boolean {
-  return code !== 'value' && code !== 'ERR_MESH_BACKOFF' && code !== 'ERR_MESH_OVERLOADED'
+/** Whether the origin has answered, with a value or with an expected error. */
+export function isOriginAnswer({ code }: LoadOutcome): boolean {
+  return code === 'value' || code === 'expectedError'
+}
+
+/** False for an answer, and for a load that the gate or a backoff has refused. */
+export function isLoaderFailure(outcome: LoadOutcome): boolean {
+  return !isOriginAnswer(outcome) && outcome.code !== 'ERR_MESH_BACKOFF' && outcome.code !== 'ERR_MESH_OVERLOADED'
 }
 
 /** The member whose loader has failed. It has a `name` only if it is another process than that of the caller. */
@@ -252,16 +279,20 @@ export function loadErrorOf(
     case 'ERR_MESH_LOAD': {
       const cause = decodeFailure(outcome.failure)
       const about = `cache '${definition.name}' failed for key '${cutText(detail.key, KEY_UNITS_MAX)}'`
-      return new LoadError(`The loader of ${about}${where}: ${cause.message}`, cause, detail)
+      return withStatusOfCause(new LoadError(`The loader of ${about}${where}: ${cause.message}`, cause, detail))
     }
     case 'ERR_MESH_BACKOFF': {
       const [message = '', encoded] = outcome.failure.split('\n', 2)
       const cause = encoded === undefined ? undefined : decodeFailure(encoded)
-      return new MeshError(outcome.code, message, { ...detail, cause })
+      return withStatusOfCause(new MeshError(outcome.code, message, { ...detail, cause }))
     }
     default: {
       const message = where === '' ? outcome.failure : `${outcome.failure} The loader ran${where}.`
-      return new MeshError(outcome.code as Exclude<LoadOutcome['code'], 'value'>, message, detail)
+      return new MeshError(outcome.code as Exclude<LoadOutcome['code'], 'value' | 'expectedError'>, message, detail)
     }
   }
+}
+
+function withStatusOfCause(error: MeshError): MeshError {
+  return Object.assign(error, statusOf(error.cause))
 }

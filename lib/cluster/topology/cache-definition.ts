@@ -198,6 +198,8 @@ export interface CacheDefinition {
   /** Decides if one value is from before the other side began (PROTOCOL P8). Without it, the later one wins. */
   readonly mergeOlder?: (earlier: Entry<unknown>, later: Entry<unknown>) => unknown
   readonly tagsOf: ((value: unknown, key: Key) => readonly string[]) | undefined
+  /** Undefined for the default: errors with the HTTP status 404 or 410. */
+  readonly isExpectedError: ((error: unknown) => unknown) | undefined
   /** About how many keys exist. 0 means that there is no key filter. */
   readonly filterKeys: number
   readonly filterFalsePositives: number
@@ -221,6 +223,7 @@ const NOT_COMPARED = new Set<keyof CacheDefinition>([
   'load',
   'loadMany',
   'tagsOf',
+  'isExpectedError',
   'serializer',
   'codec',
   'writer',

@@ -5,9 +5,9 @@ import type { Cluster } from '../../../lib/testing.ts'
 import { errorOf, formed, keyOf, mesh, products, times, watch, withProducts } from '../../support/scenario.ts'
 import { assumeWorkingLoaders } from '../../support/working-loaders.ts'
 
-class NotFound extends Error {
-  readonly code = 'E_NOT_FOUND'
-  readonly status = 404
+class Unavailable extends Error {
+  readonly code = 'E_UNAVAILABLE'
+  readonly status = 503
 }
 
 function failing(seed: number, load: (id: string, context: LoadContext) => unknown): Promise<Cluster> {
@@ -62,7 +62,7 @@ it('a database that is down is heard, even if all callers get old values', async
 
 describe('a failing loader', () => {
   const throwing = (): never => {
-    throw new NotFound('no such product')
+    throw new Unavailable('no connection')
   }
 
   it.each([
@@ -74,10 +74,10 @@ describe('a failing loader', () => {
     const errors = await Promise.all([0, 1, 2].map(index => errorOf(t, products(t, index).get(key))))
     for (const error of errors) {
       expect(error).toBeInstanceOf(LoadError)
-      expect(error.message).toBe(`The loader of cache 'products' failed for key '${key}': no such product`)
+      expect(error.message).toBe(`The loader of cache 'products' failed for key '${key}': no connection`)
       expect(isMeshError(error, 'ERR_MESH_LOAD')).toBe(true)
-      expect(error.cause).toMatchObject({ message: 'no such product', code: 'E_NOT_FOUND', status: 404 })
-      expect(error.cause).not.toBeInstanceOf(NotFound)
+      expect(error.cause).toMatchObject({ message: 'no connection', code: 'E_UNAVAILABLE', status: 503 })
+      expect(error.cause).not.toBeInstanceOf(Unavailable)
       expect(visibleParts(error)).toEqual(visibleParts(errors[0] as Error))
     }
   })
@@ -89,12 +89,12 @@ describe('a failing loader', () => {
     const load = async (): Promise<never> => {
       calls++
       await t.sleep('100ms')
-      throw new NotFound('no such product')
+      throw new Unavailable('no connection')
     }
     const waiting = [0, 1, 2].map(index => watch(t, products(t, index).getOrSet(key, load)))
     await t.run('5s')
     expect(calls).toBe(2)
-    const cause = { message: 'no such product', code: 'E_NOT_FOUND', status: 404 }
+    const cause = { message: 'no connection', code: 'E_UNAVAILABLE', status: 503 }
     expect(waiting).toMatchObject(times(3, () => ({ error: { code: 'ERR_MESH_LOAD', cause } })))
   })
 
