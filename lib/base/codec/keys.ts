@@ -7,9 +7,9 @@
  * - Arrays that begin with the same parts have encodings that begin alike.
  * - Numbers are written the shortest way, and -0 is 0. Decoding refuses anything that encoding would not have written.
  *
- * Encoding refuses bare numbers, numbers that are not finite, half a surrogate pair and empty keys. It never corrects a
- * key. With bare numbers, 42 and '42' would be two entries, or the loader would get the wrong type. Error messages
- * never quote a long key.
+ * Encoding refuses bare numbers, numbers that are not finite and empty keys. It never corrects a key. With bare numbers,
+ * 42 and '42' would be two entries, or the loader would get the wrong type. A string key must not have a lone surrogate,
+ * which UTF-8 cannot hold. A part of an array may, because JSON escapes it. Error messages never quote a long key.
  */
 import { got, MeshError } from '../errors.ts'
 
@@ -84,7 +84,12 @@ export function prefixWithLength(key: string, length: number): string | undefine
 
 function encodeTextKey(key: string, cache: string): string {
   if (key === '') throw refusal(cache, `expected ${EXPECTED}, got an empty string`, 'give the entry a name')
-  if (!key.isWellFormed()) throw halfPair(cache, 'the key')
+  if (!key.isWellFormed())
+    throw refusal(
+      cache,
+      'expected whole characters, got half of a surrogate pair',
+      'write [key], because an array may hold any string'
+    )
   const encoded = `s${key}`
   if (key.length > UNCHECKED_UNITS_MAX) checkSize(encoded, cache)
   return encoded
@@ -109,7 +114,6 @@ function encodePart(part: unknown, index: number, cache: string): string {
       `expected a string, a finite number or a boolean at [${index}], got ${got(part)}`,
       advice(part)
     )
-  if (!part.isWellFormed()) throw halfPair(cache, `the string at [${index}]`)
   return JSON.stringify(part)
 }
 
@@ -141,14 +145,6 @@ function advice(part: unknown): string {
   if (typeof part === 'bigint') return 'write String(id)'
   if (part === undefined || part === null) return 'check where the key comes from: it is missing'
   return 'build the key from the ids that name the entry'
-}
-
-function halfPair(cache: string, name: string): MeshError {
-  return refusal(
-    cache,
-    `expected whole characters, got half of a surrogate pair in ${name}`,
-    'use toWellFormed() on it'
-  )
 }
 
 function refusal(cache: string, problem: string, todo: string): MeshError {

@@ -25,7 +25,7 @@ export function checkTags(tags: unknown, name: string): asserts tags is readonly
   const given = isList ? `${got(tags[wrongAt])} at [${wrongAt}]` : got(tags)
   throw new MeshError(
     'ERR_MESH_OPTION',
-    `Expected ${name} to be at most ${TAGS_MAX} strings of 1 to ${TAG_BYTES_MAX} bytes each, got ${given}. Write tags: ['user:42'].`
+    `Expected ${name} to be at most ${TAGS_MAX} well-formed strings of 1 to ${TAG_BYTES_MAX} bytes each, got ${given}. Write tags: ['user:42'].`
   )
 }
 

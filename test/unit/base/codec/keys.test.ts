@@ -48,8 +48,7 @@ describe('encodeKey', () => {
     ['an array inside', [['a']], 'at [0], got an array of 1'],
     ['a hole', new Array(1), 'at [0], got undefined'],
     ['an object', { id: 1 }, 'got an object (Object)'],
-    ['half of a surrogate pair', 'a\ud800', 'surrogate pair in the key'],
-    ['half of a surrogate pair inside', ['ok', '\udc00b'], 'surrogate pair in the string at [1]']
+    ['half of a surrogate pair', 'a\ud800', 'half of a surrogate pair; write [key]']
   ])('refuses %s and says what to do', (_, key, text) => {
     const error = refusalOfKey(key)
     expect(error.code).toBe('ERR_MESH_KEY')
@@ -70,9 +69,14 @@ describe('encodeKey', () => {
     expect(() => encodeKey(['€'.repeat(2_667)], 'c')).toThrow(/at most 8000 bytes/)
   })
 
+  it('escapes half of a surrogate pair in an array, so the key survives as UTF-8', () => {
+    const encoded = encodeKey(['search', 'lamp \ud83d'], 'c')
+    expect(decodeKey(Buffer.from(encoded).toString())).toEqual(['search', 'lamp \ud83d'])
+  })
+
   it('does not quote a long key', () => {
     expect(refusalOfKey('secret'.repeat(2_000)).message).not.toContain('secret')
-    expect(refusalOfKey([`${'secret'.repeat(10)}\ud800`]).message).not.toContain('secret')
+    expect(refusalOfKey(`${'secret'.repeat(10)}\ud800`).message).not.toContain('secret')
   })
 })
 
@@ -100,7 +104,7 @@ describe('decodeKey', () => {
     'a["\\u0041"]',
     'a[1e400]',
     's\ud800',
-    'a["\\ud800"]',
+    'a["\ud800"]',
     `s${'x'.repeat(KEY_BYTES_MAX + 1)}`
   ])('refuses what encoding would not have written: %s', encoded => {
     expect(() => decodeKey(encoded)).toThrow(expect.objectContaining({ code: 'ERR_MESH_KEY' }))

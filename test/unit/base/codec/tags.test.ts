@@ -20,7 +20,7 @@ describe('tags', () => {
     ['too many', Array.from({ length: 65 }, (_, i) => `t${i}`)]
   ])('refuse %s and say what to write', (_, tags) => {
     expect(() => encodeTags(tags, 'the tags')).toThrow(
-      /Expected the tags to be at most 64 strings .* Write tags: \['user:42'\]/
+      /Expected the tags to be at most 64 well-formed strings .* Write tags: \['user:42'\]/
     )
   })
 
