@@ -26,7 +26,7 @@ export const ERROR_CODES = {
     todo: 'Build the key from the ids that identify the entry, and hash it if it is long.'
   },
   ERR_MESH_VALUE: {
-    when: 'A value would not survive encoding (undefined, a function, a promise, a class instance, a cycle, a `__proto__` key, a lone surrogate). Also used if stored bytes cannot be decoded or decompressed, a counter would leave the range of exact numbers, or an `apply` command does not fit the value or its arguments.',
+    when: 'A value would not survive encoding (undefined, a function, a promise, a class instance, a cycle, more than 256 levels of nesting). Also used if stored bytes cannot be decoded or decompressed, a counter would leave the range of exact numbers, or an `apply` command does not fit the value or its arguments.',
     retryable: false,
     todo: 'Store plain data, or give the cache a `codec`. The message has the path to the offending part.'
   },

@@ -274,11 +274,17 @@ it('returns pages with their buffers and maps, and pages that do not exist', asy
 
 it.each([
   ['too large', 'x'.repeat(15_000_000)],
-  ['cut within a character', '🍵'.slice(0, 1)]
+  ['not plain data', new URL('http://localhost') as never]
 ])('drops the old page if the new one is %s', async (_, html) => {
   await responses.set('/menu', { kind: 'PAGES', html: 'tea' }, {})
   await responses.set('/menu', { kind: 'PAGES', html }, {})
   expect(await responses.get('/menu', { kind: 'PAGES' })).toBeNull()
+})
+
+it('caches a page with half an emoji', async () => {
+  const page = { kind: 'PAGES', html: '🍵'.slice(0, 1) }
+  await responses.set('/menu', page, {})
+  expect(await responses.get('/menu', { kind: 'PAGES' })).toMatchObject({ value: page })
 })
 
 it('drops the old entry if the new one is too large', async () => {

@@ -1,8 +1,12 @@
 import fc from 'fast-check'
 
-/** Strings of whole characters. Some are long, and some begin with a byte order mark. */
+/** Among them are both halves of an emoji, and what JSON escapes. */
+const awkwardUnit = fc.constantFrom('\ud83d', '\ude00', '\ufeff', '\ufffd', '\0', '"', '\\', 'u', 'é')
+
+/** Some strings are long, some begin with a byte order mark, and some have lone surrogates. */
 export const text = fc.oneof(
   { weight: 5, arbitrary: fc.string({ unit: 'binary' }) },
+  { weight: 1, arbitrary: fc.string({ unit: awkwardUnit, maxLength: 100, size: 'medium' }) },
   { weight: 1, arbitrary: fc.string({ unit: 'binary', minLength: 60, maxLength: 300 }) },
   { weight: 1, arbitrary: fc.string({ unit: 'binary', minLength: 20, maxLength: 80 }).map(rest => `\ufeff${rest}`) }
 )
@@ -39,6 +43,7 @@ const scalar = fc.oneof(
 /** Most are names of records. Some mean something to JavaScript, to msgpackr, or to the code that it compiles. */
 const name = fc.constantFrom(
   ...['id', 'name', 'price', '$ref', '@type', 'content-type', '_', 'r', 'class', '__keys__'],
+  ...['__proto__', '__proto_', 'then', 'toString', 'valueOf', '-1', '01', '4294967295'],
   ...['constructor', 'toJSON', 'hasOwnProperty', 'length', 'prototype', '0', '', 'a,b', 'a;b', '"]:r()}//\n']
 )
 
@@ -54,6 +59,26 @@ export const row: fc.Arbitrary<unknown> = fc.letrec<{ row: unknown; part: unknow
   )
 })).row
 
+/** Small integers are also the codes that begin the arrays of `rich-types.ts`. */
+const jsonNumber = fc.oneof(
+  fc.constantFrom('-0', '1e999', '-1e999', '1e-999', '9007199254740993'),
+  fc.nat(9).map(String),
+  fc.double({ noNaN: true, noDefaultInfinity: true }).map(String)
+)
+
+const quoted = fc.oneof(name, text).map(string => JSON.stringify(string))
+
+/** Documents for `JSON.parse`. They are built as text, because `JSON.stringify` writes neither -0 nor 1e999. */
+export const json: fc.Arbitrary<string> = fc.letrec<{ json: string; member: string }>(tie => ({
+  json: fc.oneof(
+    { depthSize: 'medium', maxDepth: 4, withCrossShrink: true },
+    fc.oneof(fc.constantFrom('null', 'true', 'false'), jsonNumber, quoted),
+    fc.array(tie('json'), { maxLength: 4 }).map(items => `[${items.join()}]`),
+    fc.array(tie('member'), { maxLength: 4 }).map(members => `{${members.join()}}`)
+  ),
+  member: fc.tuple(quoted, tie('json')).map(pair => pair.join(':'))
+})).json
+
 /** Every kind of value that the codec supports, also nested in each other. */
 export const value: fc.Arbitrary<unknown> = fc.letrec<{ value: unknown }>(tie => ({
   value: fc.oneof(
@@ -62,11 +87,7 @@ export const value: fc.Arbitrary<unknown> = fc.letrec<{ value: unknown }>(tie =>
     row,
     fc.dictionary(name, tie('value'), { noNullPrototype: true, maxKeys: 4 }),
     fc.array(tie('value'), { maxLength: 4 }),
-    fc.dictionary(
-      text.filter(key => key !== '__proto__'),
-      tie('value'),
-      { noNullPrototype: true, maxKeys: 4 }
-    ),
+    fc.dictionary(text, tie('value'), { noNullPrototype: true, maxKeys: 4 }),
     fc.array(fc.tuple(tie('value'), tie('value')), { maxLength: 4 }).map(entries => new Map(entries)),
     fc.array(tie('value'), { maxLength: 4 }).map(members => new Set(members))
   )

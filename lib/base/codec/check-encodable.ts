@@ -6,8 +6,8 @@
  * refuses everything that would not survive. Its error has the path to the problem and says what to do.
  *
  * The walk stores no path and no set of visited objects. A refusal collects its path while the calls return. A cycle is
- * found because it runs over `DEPTH_MAX`. An object that is reached twice becomes two copies. The total size is
- * bounded, so shared parts cannot unfold without end.
+ * found because it runs over `DEPTH_MAX` or `BYTES_MAX`. An object that is reached twice becomes two copies. The total
+ * size is bounded, so shared parts cannot unfold without end.
  *
  * Not promised:
  * - Properties that are not enumerable are neither checked nor encoded.
@@ -15,10 +15,13 @@
  * - Named properties of an array with more than `NAMED_ITEMS_MAX` items are dropped.
  */
 import { hasStandardTimestamps } from './message-pack.ts'
-import { kindOf, nameOf, type RichKind, startsWithMark } from './rich-types.ts'
+import { isRichKey, isRichText, kindOf, nameOf, type RichKind } from './rich-types.ts'
 
-/** The most objects that may be nested in one another. Data is rarely deeper than ten, and a cycle has no end. */
-export const DEPTH_MAX = 64
+/**
+ * The most objects that may be nested in one another. The codec and msgpackr are recursive, and at this depth they take
+ * about a quarter of Node's default stack. The rest is for the caller.
+ */
+export const DEPTH_MAX = 256
 
 /**
  * The limit for the bytes that the walk counts. An encoded value takes at least as many, and more do not fit into a
@@ -58,7 +61,7 @@ interface Walk {
 /** A refusal while the calls return: the steps of its path, innermost first, and the object of each step. */
 interface Problem {
   readonly reason: string
-  readonly kind: 'unsupported' | 'deep' | 'large'
+  readonly isTooLarge: boolean
   readonly steps: string[]
   readonly objects: object[]
 }
@@ -67,7 +70,9 @@ function check(value: unknown, depth: number, walk: Walk): Problem | undefined {
   walk.bytes += 1
   switch (typeof value) {
     case 'string':
-      return checkText(value, walk)
+      walk.bytes += value.length
+      if (isRichText(value)) walk.isRich = true
+      return undefined
     case 'number':
       if (Object.is(value, -0)) walk.isRich = true
       return undefined
@@ -84,16 +89,8 @@ function check(value: unknown, depth: number, walk: Walk): Problem | undefined {
   }
 }
 
-function checkText(text: string, walk: Walk): Problem | undefined {
-  if (!text.isWellFormed()) return newProblem('holds half of a surrogate pair: use toWellFormed() on it')
-  walk.bytes += text.length
-  // Decoders drop a leading byte order mark.
-  if (startsWithMark(text)) walk.isRich = true
-  return undefined
-}
-
 function checkObject(value: object, depth: number, walk: Walk): Problem | undefined {
-  if (depth >= DEPTH_MAX) return newProblem(`is nested deeper than ${DEPTH_MAX}: store flatter data`, 'deep')
+  if (depth >= DEPTH_MAX) return newProblem(`is nested deeper than ${DEPTH_MAX}: store flatter data`)
   if (walk.bytes > BYTES_MAX) return tooLarge()
   const kind = kindOf(value)
   if (kind === 'Object') return checkRecord(value as Record<string, unknown>, depth, walk)
@@ -125,8 +122,9 @@ function checkRecord(record: Record<string, unknown>, depth: number, walk: Walk)
   // In this form, V8 makes no list of the keys, and knows the place of each value.
   for (const key in record) {
     if (!isOwn.call(record, key)) continue
-    if (key === '__proto__') return newProblem("has a key '__proto__': rename it")
-    const problem = checkText(key, walk) ?? check(record[key], depth + 1, walk)
+    walk.bytes += key.length
+    if (isRichKey(key)) walk.isRich = true
+    const problem = check(record[key], depth + 1, walk)
     if (problem !== undefined) return addStep(problem, propertyStep(key), record)
   }
   return undefined
@@ -186,11 +184,11 @@ function describeUnsupported(value: object): string {
 }
 
 function tooLarge(): Problem {
-  return newProblem(`is over ${BYTES_MAX} bytes: store it in parts`, 'large')
+  return { ...newProblem(`is over ${BYTES_MAX} bytes: store it in parts`), isTooLarge: true }
 }
 
-function newProblem(reason: string, kind: Problem['kind'] = 'unsupported'): Problem {
-  return { reason, kind, steps: [], objects: [] }
+function newProblem(reason: string): Problem {
+  return { reason, isTooLarge: false, steps: [], objects: [] }
 }
 
 function addStep(problem: Problem, step: string, object: object): Problem {
@@ -201,9 +199,9 @@ function addStep(problem: Problem, step: string, object: object): Problem {
 
 function refusalOf(problem: Problem): EncodeRefusal {
   const steps = problem.steps.slice().reverse()
-  const cycle = problem.kind === 'deep' ? cycleOf(problem.objects.slice().reverse(), steps) : undefined
+  const cycle = cycleOf(problem.objects.slice().reverse(), steps)
   if (cycle !== undefined) return { ...cycle, isTooLarge: false }
-  return { path: pathOf(steps), reason: problem.reason, isTooLarge: problem.kind === 'large' }
+  return { path: pathOf(steps), reason: problem.reason, isTooLarge: problem.isTooLarge }
 }
 
 /** Finds the first object that contains itself, with the path to its second occurrence and to its first. */

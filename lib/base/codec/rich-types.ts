@@ -2,8 +2,8 @@
  * Dates, Maps, Sets, bigints, bytes and the like, as plain values for MessagePack.
  *
  * The extensions of msgpackr do not serve here. It has one table of them per process, and any package may change it. It
- * also has gaps: a Map beside plain objects, -0, and a leading byte order mark. Only rows with Dates are so common that
- * they use its timestamps, and need no conversion (`check-encodable.ts`).
+ * also has gaps: a Map beside plain objects, -0, and some strings and keys (`isRichText`, `isRichKey`). Only rows with
+ * Dates are so common that they use its timestamps, and need no conversion (`check-encodable.ts`).
  *
  * So `toPlain` turns a rich value into null, booleans, numbers, strings, Buffers, arrays and objects, and `fromPlain` turns
  * it back. In a plain value each array begins with a code for the type of the rest. So nothing needs escaping, and
@@ -39,13 +39,14 @@ const CODE = { array: 0, map: 1, set: 2, date: 3, bigint: 4, text: 5, negativeZe
 const BYTES_KINDS: readonly BytesKind[] = ['Buffer', 'ArrayBuffer', 'DataView', ...VIEW_NAMES]
 
 const BYTE_ORDER_MARK = 0xfeff
+const isOwn = Object.prototype.hasOwnProperty
 
 /** Takes a value that `inspect` has accepted. */
 export function toPlain(value: unknown): unknown {
   switch (typeof value) {
     case 'string':
-      // Decoders drop a byte order mark at the beginning of a string. Behind any other character it is safe.
-      return startsWithMark(value) ? [CODE.text, `=${value}`] : value
+      // JSON escapes a lone surrogate, and its opening quote protects a byte order mark.
+      return isRichText(value) ? [CODE.text, JSON.stringify(value)] : value
     case 'number':
       return Object.is(value, -0) ? [CODE.negativeZero] : value
     case 'bigint':
@@ -80,12 +81,16 @@ function objectToPlain(value: object): unknown {
 }
 
 function recordToPlain(record: Record<string, unknown>): unknown {
+  // All keys are checked before any value is converted. Starting over would double the work at each level of nesting.
+  if (hasRichKey(record)) return entriesToPlain(CODE.entries, Object.entries(record))
   const plain: Record<string, unknown> = {}
-  for (const key of Object.keys(record)) {
-    if (startsWithMark(key)) return entriesToPlain(CODE.entries, Object.entries(record))
-    plain[key] = toPlain(record[key])
-  }
+  for (const key in record) if (isOwn.call(record, key)) plain[key] = toPlain(record[key])
   return plain
+}
+
+function hasRichKey(record: Record<string, unknown>): boolean {
+  for (const key in record) if (isRichKey(key) && isOwn.call(record, key)) return true
+  return false
 }
 
 function itemsToPlain(code: number, items: Iterable<unknown>): unknown[] {
@@ -120,7 +125,7 @@ function fromCoded(plain: readonly unknown[]): unknown {
     case CODE.bigint:
       return bigintFrom(textAt(plain, 1))
     case CODE.text:
-      return unmarked(textAt(plain, 1))
+      return unquoted(textAt(plain, 1))
     case CODE.negativeZero:
       return -0
     case CODE.entries:
@@ -151,8 +156,8 @@ function mapFrom(plain: readonly unknown[]): Map<unknown, unknown> {
 }
 
 function recordFromEntries(entries: Map<unknown, unknown>): Record<string, unknown> {
-  for (const key of entries.keys())
-    if (typeof key !== 'string' || key === '__proto__') throw new TypeError('expected the key of an object')
+  for (const key of entries.keys()) if (typeof key !== 'string') throw new TypeError('expected the key of an object')
+  // Like `JSON.parse`, this defines `__proto__` as an own property. An assignment would replace the prototype.
   return Object.fromEntries(entries as Map<string, unknown>)
 }
 
@@ -186,8 +191,14 @@ function bytesOf(value: ArrayBufferView | ArrayBuffer): Buffer {
     : Buffer.from(value, 0, value.byteLength)
 }
 
-export function startsWithMark(text: string): boolean {
-  return text.length > 0 && codeUnitAt(text, 0) === BYTE_ORDER_MARK
+/** True if MessagePack would change the string. UTF-8 has no lone surrogates, and decoders drop a leading byte order mark. */
+export function isRichText(text: string): boolean {
+  return !text.isWellFormed() || (text.length > 0 && codeUnitAt(text, 0) === BYTE_ORDER_MARK)
+}
+
+/** True if MessagePack would change the key of an object. msgpackr renames `__proto__`. */
+export function isRichKey(key: string): boolean {
+  return key === '__proto__' || isRichText(key)
 }
 
 function numberAt(plain: readonly unknown[], index: number): number {
@@ -196,10 +207,9 @@ function numberAt(plain: readonly unknown[], index: number): number {
   return value
 }
 
-/** Another first character could be half of a pair, and the rest would not be a well-formed string. */
-function unmarked(text: string): string {
-  if (text.startsWith('=')) return text.slice(1)
-  throw new TypeError("expected a string behind '='")
+function unquoted(json: string): string {
+  if (!json.startsWith('"')) throw new TypeError('expected a string as JSON')
+  return JSON.parse(json) as string
 }
 
 function textAt(plain: readonly unknown[], index: number): string {

@@ -48,7 +48,7 @@ export function randomValue(dice: Dice, depth = 0): unknown {
     case 14:
       return Object.fromEntries(listOf(() => [dice.pick(FIELD_NAMES), inner()] as const))
     default:
-      return Object.fromEntries(listOf(() => [dice.text(12), inner()] as const).filter(([key]) => key !== '__proto__'))
+      return Object.fromEntries(listOf(() => [dice.text(12), inner()] as const))
   }
 }
 

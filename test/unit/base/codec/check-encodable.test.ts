@@ -59,13 +59,10 @@ describe('inspect', () => {
       'value.o is an object with a prototype of its own: store plain data, or give the cache a codec',
       { o: Object.create({ a: 1 }) }
     ],
-    ["value.user has a key '__proto__': rename it", { user: JSON.parse('{"__proto__":{"admin":true}}') }],
     ['value.o has a key that is a symbol: use strings as keys', { o: { [Symbol('x')]: 1 } }],
     // biome-ignore lint/suspicious/noSparseArray: this is the case
     ['value.a[1] is a hole: fill the array', { a: [1, , 2] }],
     ['value.m is an array with named properties: store [...array] or an object', { m: 'x'.match(/x/) }],
-    ['value.s[0] holds half of a surrogate pair: use toWellFormed() on it', { s: ['a\ud800'] }],
-    ['value["a\\ud800"] holds half of a surrogate pair: use toWellFormed() on it', { 'a\ud800': 1 }],
     ['value.m.get("k") is a function: store plain data', { m: new Map([['k', () => 1]]) }],
     ['value.m.keys()[0] is a function: store plain data', { m: new Map([[() => 1, 1]]) }],
     ['value.s.values()[1] is a function: store plain data', { s: new Set([1, () => 1]) }],
@@ -76,7 +73,17 @@ describe('inspect', () => {
 
   it('draws the line of depth exactly', () => {
     expect(inspect(nested(DEPTH_MAX))).toBe('plain')
-    expect(refusalOf(nested(DEPTH_MAX + 1))).toMatch(/^value(\[0\]){8}…(\[0\]){3} is nested deeper than 64/)
+    expect(refusalOf(nested(DEPTH_MAX + 1))).toMatch(/^value(\[0\]){8}…(\[0\]){3} is nested deeper than 256/)
+  })
+
+  it('reports a cycle as such, even if it exceeds the size before the depth', () => {
+    const page: Record<string, unknown> = { html: 'x'.repeat(2 ** 20) }
+    page.self = page
+    expect(inspect(page)).toEqual({
+      path: 'value.self',
+      reason: 'refers back to value: break the cycle',
+      isTooLarge: false
+    })
   })
 
   it('quotes odd keys and shortens long ones', () => {

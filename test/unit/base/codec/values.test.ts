@@ -1,5 +1,6 @@
 import { deepStrictEqual } from 'node:assert'
 import { describe, expect, it } from 'vitest'
+import { DEPTH_MAX } from '../../../../lib/base/codec/check-encodable.ts'
 import { customCodec, defaultCodec, freeze, type UserCodec } from '../../../../lib/base/codec/values.ts'
 import { isMeshError } from '../../../../lib/base/errors.ts'
 
@@ -25,6 +26,30 @@ describe('the default codec', () => {
     ['objects of many shapes', Array.from({ length: 300 }, (_, i) => ({ [`p${i}`]: { [`q${i}`]: i } }))]
   ])('gives back %s', { tags: ['long'] }, (_, value) => {
     deepStrictEqual(roundTrip(value), value)
+  })
+
+  it('gives back a key __proto__ as an own property, and changes no prototype', () => {
+    const json = '{"a":1,"__proto__":{"admin":true},"constructor":{"prototype":{"admin":true}},"__proto_":2}'
+    const copy = roundTrip(JSON.parse(json))
+    expect(JSON.stringify(copy)).toBe(json)
+    expect(Object.getPrototypeOf(copy)).toBe(Object.prototype)
+    expect({}).not.toHaveProperty('admin')
+  })
+
+  it('needs only a few more bytes for a long string with half an emoji', () => {
+    expect(defaultCodec.encode(`${'x'.repeat(10_000)}\ud83d`, AT).length).toBeLessThan(10_020)
+  })
+
+  it.each([
+    ['arrays', '[', '1', ']'],
+    ['objects', '{"a":', '1', '}'],
+    ['arrays around a rich value', '[', '"\\ud83d"', ']'],
+    ['objects whose last key is __proto__', '{"a":', '1', ',"__proto__":1}']
+  ])('gives back %s that are nested to the limit', (_, open, innermost, close) => {
+    const json = open.repeat(DEPTH_MAX) + innermost + close.repeat(DEPTH_MAX)
+    const copy = roundTrip(JSON.parse(json))
+    expect(freeze(copy)).toBe(true)
+    expect(JSON.stringify(copy)).toBe(json)
   })
 
   it('gives back an invalid date as one', () => {
@@ -106,7 +131,6 @@ describe('bytes that no encoder has written', () => {
   const RICH = 5
   /** Extension `type` of MessagePack around the array ['x', 'y']. */
   const extension = (type: number): number[] => [0xc7, 0, type, 0x92, 0xa1, 0x78, 0xa1, 0x79]
-  const proto = [0xa9, ...Buffer.from('__proto__')]
 
   it.each([
     ['an Error', extension(0x65)],
@@ -121,8 +145,11 @@ describe('bytes that no encoder has written', () => {
   })
 
   it('are refused if they make an object with a key that objects cannot have', () => {
-    for (const key of [proto, [7], [0x92, 0, 1]])
-      expectQuietFailure(Uint8Array.of(RICH, 0x93, 7, ...key, 0x81, 0xa1, 0x61, 1))
+    for (const key of [[7], [0x92, 0, 1]]) expectQuietFailure(Uint8Array.of(RICH, 0x93, 7, ...key, 0x81, 0xa1, 0x61, 1))
+  })
+
+  it('are refused if an escaped string is other JSON', () => {
+    expectQuietFailure(Uint8Array.of(RICH, 0x92, 5, 0xa2, ...Buffer.from('{}')))
   })
 })
 
