@@ -26,6 +26,11 @@ export class Visitors {
     for (let i = 0; i < VISITORS; i++) void this.#browse()
   }
 
+  /** Resolves when so many visits have ended. Failed ones count too, so a broken shop does not prolong the wait. */
+  async untilVisits(visits: number): Promise<void> {
+    while (this.#views + this.#failed < visits && this.#shops.running.length > 0) await sleep(PAUSE_MS_MAX)
+  }
+
   /** Returns a function that tells how the visits went since this call. */
   watch(): () => string {
     const [views, failed] = [this.#views, this.#failed]

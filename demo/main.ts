@@ -8,8 +8,8 @@
  *
  * This process has the dashboard. It is a member too, but of weight 0, so it stores no keys.
  *
- * On a busy machine, everything here may take minutes. So the dashboard opens first, the processes join while people
- * watch, and nothing gives up because it is late.
+ * The address of the dashboard is printed when there is something to see. On a busy machine, that may take minutes. So
+ * the terminal reports the progress, and nothing gives up because it is late.
  */
 import { once } from 'node:events'
 import { mkdtempSync, rmSync } from 'node:fs'
@@ -32,6 +32,8 @@ export { DemoError }
 const LINE_MS = 3_000
 const LATE_MS = 10_000
 const PORTS_TRIED = 100
+/** After so many visits, the cache has saved more database calls than its warm-up has made. */
+const FIRST_VISITS = 200
 
 /** Runs until the time is over. Rejects with a `DemoError` if a user can act on the reason. */
 export async function runDemo({ members, port: firstPort, seconds, hasLoad }: DemoOptions): Promise<void> {
@@ -63,13 +65,14 @@ export async function runDemo({ members, port: firstPort, seconds, hasLoad }: De
   const { actions } = new Scenario(mesh, shops, visitors, database.url)
   const page = dashboard(mesh, { path: '/', actions: told(actions, opened) })
   openPage(page)
-  console.log(`  See it live:  ${await page.addressOn(server)}\n`)
   if (hasLoad) visitors.start()
 
   const show = async (): Promise<void> => {
     await opened
     if (shops.running.length === 0) throw new DemoError('No process of the shop has started. The lines above say why.')
     tell(`${shops.running.length} of ${members} processes are ready.`)
+    if (hasLoad) await visitors.untilVisits(FIRST_VISITS)
+    console.log(`\n  See it live:  ${await page.addressOn(server)}\n`)
     console.log(`\nIn all: ${await printMetrics(new Counter(mesh, database.url), seconds)}; ${visits()}.`)
   }
   const databaseLost = database.ended.then(() => {

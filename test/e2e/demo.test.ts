@@ -11,6 +11,7 @@ import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { expect, it, onTestFinished } from 'vitest'
+import type { Sample } from '../../lib/integrations/dashboard/sample.ts'
 import { PROGRAMS, plainEnv, until } from './processes.ts'
 
 const PROGRAM = resolve(PROGRAMS, '../../commonjs/cli.js')
@@ -41,6 +42,7 @@ async function startDemo(extraEnv?: NodeJS.ProcessEnv) {
   await until('the demo prints its address', () => urlOf() !== undefined)
   const url = urlOf() as string
   const headers = { cookie: `cachemesh=${url.split('#')[1]}`, origin: new URL(url).origin }
+  const firstView = (await (await fetch(new URL('stats', url), { headers })).json()) as Sample
   await until('visitors have come', () => /\d reads, [1-9]\d* % answered inside the process, \d+ database/.test(output))
 
   const press = async (label: string): Promise<string> => {
@@ -48,11 +50,13 @@ async function startDemo(extraEnv?: NodeJS.ProcessEnv) {
     return (await (await fetch(action, { method: 'POST', headers })).text()).trim()
   }
   const page = async (): Promise<string> => (await fetch(url, { headers })).text()
-  return { dir, demo, ended, press, page, output: () => output }
+  return { dir, demo, ended, firstView, press, page, output: () => output }
 }
 
 it('the demo hears of a change in PostgreSQL, survives the kill of one process and of all, and exits with Ctrl-C', async () => {
-  const { dir, demo, ended, press, page, output } = await startDemo()
+  const { dir, demo, ended, firstView, press, page, output } = await startDemo()
+  expect(output()).toMatch(/processes are ready.*See it live/s)
+  expect(firstView.total.originCallsSaved).toBeGreaterThan(0)
   expect(await page()).toContain('<title>cachemesh</title>')
   expect(await press(CHANGE), output()).toMatch(/^All 3 processes answered with the new price after [\d.]+ s\.$/)
   expect(await press('Kill a process'), output()).toMatch(/^Each value had a copy again .* page views?, 0 failed/)
