@@ -160,7 +160,8 @@ export class Client {
     this.#openCalls.set(call.id, call)
     this.#deadlines.set(call, terms.timeoutMs)
     const nowMs = call.dueMs - terms.timeoutMs
-    if (terms.onSlow === undefined || latency.requestSent(call, nowMs)) call.measuredFromMs = nowMs
+    call.sampleWeight = terms.onSlow === undefined ? 1 : latency.requestSent(call, nowMs)
+    if (call.sampleWeight > 0) call.measuredFromMs = nowMs
     return call
   }
 
@@ -233,12 +234,11 @@ export class Client {
     if (++call.waits <= EXTENSIONS_MAX) this.#deadlines.set(call, Math.min(timeoutMs + loadMs, leftMs))
   }
 
-  /** Only one in sixteen frequent calls is measured, because a look at the clock takes a share of their time. */
-  #measured({ type, terms, measuredFromMs }: OpenCall): void {
+  #measured({ type, measuredFromMs, sampleWeight }: OpenCall): void {
     const tookMs = this.#deps.clock.monotonic() - measuredFromMs
     const histogram = this.#durations.get(type) ?? new Histogram()
     this.#durations.set(type, histogram)
-    histogram.add(tookMs, terms.onSlow === undefined ? 1 : SAMPLE_EVERY)
+    histogram.add(tookMs, sampleWeight)
   }
 
   #partReceived(call: OpenCall, part: Part): void {
@@ -355,6 +355,8 @@ export class OpenCall extends Wait {
   isInGrace = false
   /** When the request was sent, if this call measures the speed of the peer; otherwise 0. */
   measuredFromMs = 0
+  /** The number of calls that its duration stands for. */
+  sampleWeight = 0
   /** Each call ends its trace. One that is cancelled, or that completes with a part, never calls `onEnd`. */
   endTrace: EndTrace | undefined
   #seenHitId: number
@@ -404,7 +406,10 @@ export class OpenCall extends Wait {
  * first, and how long a read waits. `membership/` decides which members are alive.
  */
 
+/** Only one in so many frequent calls is measured, because reading the clock takes a share of their time. */
 const SAMPLE_EVERY = 16
+/** After this time without a sample, the next call is measured. Otherwise light traffic would show no latency. */
+const SAMPLE_GAP_MS = 20
 
 /** A backup may lack the last writes, so a primary that is only busy must not count as silent (PROTOCOL Q2). */
 const SILENCE_MS_MIN = 100
@@ -438,7 +443,8 @@ export class PeerLatency {
   /** The quarters of the limit that have passed since then. */
   #quarters = 0
   #latest: OpenCall | undefined
-  #requests = 0
+  #requestsSinceSample = 0
+  #sampledAtMs = Number.NEGATIVE_INFINITY
   /** The peer is silent after this time without an answer. */
   #limitMs = SILENCE_MS_MIN
   /** The last time for which the peer or this process was paused beyond the limit; 0 if that is forgotten. */
@@ -452,16 +458,22 @@ export class PeerLatency {
     this.#onLate = onLate
   }
 
-  /** Notes a request that a healthy peer answers at once. Returns true if its call is to be measured. */
-  requestSent(call: OpenCall, nowMs: number): boolean {
+  /**
+   * Notes a request that a healthy peer answers at once. Returns the number of calls that its duration stands for, or 0
+   * if it is not to be measured.
+   */
+  requestSent(call: OpenCall, nowMs: number): number {
     this.#latest = call
     if (this.#waitingSinceMs === 0) {
       this.#waitingSinceMs = nowMs
       this.#quarters = 0
       if (this.#cancelTimer === undefined) this.#lookIn(this.#currentLimitMs() / QUARTERS)
     }
-    this.#requests = (this.#requests + 1) % SAMPLE_EVERY
-    return this.#requests === 0
+    const requests = ++this.#requestsSinceSample
+    if (requests < SAMPLE_EVERY && nowMs - this.#sampledAtMs < SAMPLE_GAP_MS) return 0
+    this.#requestsSinceSample = 0
+    this.#sampledAtMs = nowMs
+    return requests
   }
 
   answered(nowMs = this.#clock.monotonic()): void {

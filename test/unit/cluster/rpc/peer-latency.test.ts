@@ -16,9 +16,18 @@ function setup() {
 }
 
 describe('the latency of a peer', () => {
-  it('is measured for one call in sixteen', () => {
+  it('is measured for the first call of a burst, and then for one in sixteen', () => {
     const { ask } = setup()
-    expect(Array.from({ length: 160 }, () => ask()).filter(Boolean)).toHaveLength(10)
+    expect(Array.from({ length: 49 }, () => ask()).filter(weight => weight > 0)).toEqual([1, 16, 16, 16])
+  })
+
+  it('is measured for each call after a pause, which also stands for the unmeasured calls before it', () => {
+    const { clock, ask } = setup()
+    expect([ask(), ask(), ask()]).toEqual([1, 0, 0])
+    clock.pass(20)
+    expect(ask()).toBe(3)
+    clock.pass(20)
+    expect(ask()).toBe(1)
   })
 })
 
