@@ -94,7 +94,7 @@ export interface Sample {
   readonly memoryBytes: number
   /** The sum of the members' memory limits. */
   readonly memoryLimitBytes: number
-  /** All caches that a member has declared or has records of. */
+  /** The caches of the application that a member has declared or has records of. */
   readonly caches: readonly CacheSample[]
   /** The other regions, and how far they lag behind the changes here. */
   readonly regions: readonly Lag[]
@@ -108,6 +108,8 @@ const HOT_KEYS_MAX = 8
 const DEPARTED_MAX = 1_000
 /** A busy member may be late once. */
 const MISSED_MAX = 1
+/** The requests that read values from another member. */
+const READ_REQUESTS = ['read', 'readMany', 'readBackup']
 const NO_READS: Reads = { near: 0, local: 0, primary: 0, backup: 0, stale: 0, load: 0, miss: 0, failed: 0 }
 const SOURCES = Object.keys(NO_READS) as readonly Source[]
 
@@ -200,20 +202,20 @@ function older(known: Known | undefined): Known | undefined {
 }
 
 function tallyOf({ caches, calls, stats }: MemberStats): Tally {
-  const all = Object.values(caches)
+  const all = Object.entries(caches).flatMap(([name, cache]) => (isInternal(name) ? [] : [cache]))
   return {
     reads: sumOfReads(all.map(({ reads }) => reads)),
     originReads: sum(all, ({ hasLoader, reads }) => (hasLoader ? answeredOf(reads) : 0)),
     originCalls: sum(all, originCallsOf),
     originCallsFailed: sum(all, ({ loads }) => sum(Object.values(loads), ({ failed, timeout }) => failed + timeout)),
-    readBuckets: calls.read?.buckets ?? [],
+    readBuckets: sumOfBuckets(READ_REQUESTS.map(request => calls[request]?.buckets ?? [])),
     moved: stats.recordsPulledTotal + stats.recordsPushedTotal
   }
 }
 
-/** The dashboard begins with the first cache, and that should be one of the application. */
-function ownLast(a: string, b: string): number {
-  return Number(a.startsWith('cachemesh/')) - Number(b.startsWith('cachemesh/'))
+/** Integrations keep their own state in such caches. Their reads are not those of the application. */
+function isInternal(cache: string): boolean {
+  return cache.startsWith('cachemesh/')
 }
 
 /** A refused load has not reached the origin. */
@@ -246,15 +248,19 @@ function stepOf(now: Tally, before: Tally = now): Tally {
 }
 
 function sumOf(tallies: readonly Tally[]): Tally {
-  const buckets = Math.max(0, ...tallies.map(({ readBuckets }) => readBuckets.length))
   return {
     reads: sumOfReads(tallies.map(({ reads }) => reads)),
     originReads: sum(tallies, ({ originReads }) => originReads),
     originCalls: sum(tallies, ({ originCalls }) => originCalls),
     originCallsFailed: sum(tallies, ({ originCallsFailed }) => originCallsFailed),
-    readBuckets: Array.from({ length: buckets }, (_, i) => sum(tallies, ({ readBuckets }) => readBuckets[i] ?? 0)),
+    readBuckets: sumOfBuckets(tallies.map(({ readBuckets }) => readBuckets)),
     moved: sum(tallies, ({ moved }) => moved)
   }
+}
+
+function sumOfBuckets(histograms: readonly (readonly number[])[]): number[] {
+  const length = Math.max(0, ...histograms.map(buckets => buckets.length))
+  return Array.from({ length }, (_, i) => sum(histograms, buckets => buckets[i] ?? 0))
 }
 
 function stateOf(
@@ -289,18 +295,20 @@ function hitRatioOf(reads: Reads): number | null {
 }
 
 function cachesOf(reports: readonly MemberStats[]): CacheSample[] {
-  const names = [...new Set(reports.flatMap(({ caches }) => Object.keys(caches)))].sort().sort(ownLast)
-  return names.map(name => {
-    const all = reports.flatMap(({ caches }) => (Object.hasOwn(caches, name) ? (caches[name] ?? []) : []))
-    return {
-      name,
-      hitRatio: hitRatioOf(sumOfReads(all.map(({ reads }) => reads))),
-      bytes: sum(all, ({ bytes }) => bytes),
-      savedTimeMs: sum(all, ({ savedTimeMs }) => savedTimeMs),
-      loadTimeMs: sum(all, ({ loadDurations }) => loadDurations.sumMs),
-      reloadTimeMs: sum(all, ({ reloadTimeMs }) => reloadTimeMs)
-    }
-  })
+  const names = [...new Set(reports.flatMap(({ caches }) => Object.keys(caches)))].sort()
+  return names
+    .filter(name => !isInternal(name))
+    .map(name => {
+      const all = reports.flatMap(({ caches }) => (Object.hasOwn(caches, name) ? (caches[name] ?? []) : []))
+      return {
+        name,
+        hitRatio: hitRatioOf(sumOfReads(all.map(({ reads }) => reads))),
+        bytes: sum(all, ({ bytes }) => bytes),
+        savedTimeMs: sum(all, ({ savedTimeMs }) => savedTimeMs),
+        loadTimeMs: sum(all, ({ loadDurations }) => loadDurations.sumMs),
+        reloadTimeMs: sum(all, ({ reloadTimeMs }) => reloadTimeMs)
+      }
+    })
 }
 
 function contentsOf(
@@ -309,9 +317,11 @@ function contentsOf(
 ): Pick<Sample, 'memoryBytes' | 'memoryLimitBytes' | 'caches' | 'regions' | 'origins' | 'hotKeys'> {
   const names = new Map(members.map(member => [member.id, member.name]))
   const hotKeys = known.flatMap(({ report }) =>
-    report.hotKeys.map(({ cache, key, perSecond }) => {
-      return { cache, key, perSecond: rounded(perSecond), member: names.get(report.member) ?? report.member }
-    })
+    report.hotKeys
+      .filter(({ cache }) => !isInternal(cache))
+      .map(({ cache, key, perSecond }) => {
+        return { cache, key, perSecond: rounded(perSecond), member: names.get(report.member) ?? report.member }
+      })
   )
   return {
     memoryBytes: sum(known, ({ report }) => report.stats.memoryBytes),

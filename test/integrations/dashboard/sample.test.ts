@@ -19,12 +19,23 @@ describe('a sample', () => {
     expect(total).toMatchObject({ originCallsSaved: 0, reads: { local: 500 } })
   })
 
-  it('names the caches of the application before those of integrations', () => {
-    const report = reportOf(1, {})
+  it('leaves out internal caches', () => {
+    const report = reportOf(1, { reads: { primary: 10 }, loads: 1 })
     const [stats] = Object.values(report.caches) as [CacheStats]
     const caches = { 'cachemesh/postgres': stats, products: stats, carts: stats }
-    const sample = new Tallies().sample({ name: 'shop', members: [one] }, [{ ...report, caches }], 0, 0)
-    expect(sample.caches.map(({ name }) => name)).toEqual(['carts', 'products', 'cachemesh/postgres'])
+    const hotKeys = Object.keys(caches).map(cache => ({ cache, key: 'k', perSecond: 9, bytesPerSecond: 90 }))
+    const sample = new Tallies().sample({ name: 'shop', members: [one] }, [{ ...report, caches, hotKeys }], 0, 0)
+    expect(sample.caches.map(({ name }) => name)).toEqual(['carts', 'products'])
+    expect(sample.hotKeys.map(({ cache }) => cache)).toEqual(['products', 'carts'])
+    expect(sample.total).toMatchObject({ reads: { primary: 20 }, originCalls: 2, originCallsSaved: 18 })
+  })
+
+  it.each(['read', 'readMany', 'readBackup'])('has the latency of remote reads by the request %s', request => {
+    const tallies = new Tallies()
+    const mesh = { name: 'shop', members: [one] }
+    tallies.sample(mesh, [reportOf(1)], 0, 0)
+    const calls = { [request]: { count: 10, sumMs: 2, p50Ms: 0, p99Ms: 0, buckets: [0, 10] } }
+    expect(tallies.sample(mesh, [{ ...reportOf(1), calls }], 0, 1_000).remoteReads?.p50Ms).toBeCloseTo(0.175)
   })
 
   it('adds up the memory and the database time of each cache', () => {
