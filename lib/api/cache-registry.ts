@@ -4,20 +4,12 @@
  */
 
 import { withCompression } from '../base/codec/compression.ts'
-import type { KeyPart } from '../base/codec/keys.ts'
-import { got, MeshError } from '../base/errors.ts'
+import { MeshError } from '../base/errors.ts'
 import { CacheCounters, type CacheStats, recordOf, STORE_STATS, totalsOf } from '../base/observe/cache-counters.ts'
 import type { CallTotals } from '../base/observe/stats.ts'
 import { directly, noTracing, type Within } from '../base/ports/tracing.ts'
-import {
-  type Awaitable,
-  type CacheDefinition,
-  cacheNameOf,
-  checkRedefinition,
-  isCache
-} from '../cluster/topology/cache-definition.ts'
+import { type CacheDefinition, cacheNameOf, checkRedefinition, isCache } from '../cluster/topology/cache-definition.ts'
 import type { Context } from '../cluster/topology/context.ts'
-import type { LoadingCache } from './cache.ts'
 import { CacheHandle, type CacheHandleDeps } from './cache-handle.ts'
 import {
   bareDefinition,
@@ -27,6 +19,7 @@ import {
   counterDefinition
 } from './cache-options.ts'
 import { checkCall, type DeleteOptions } from './call-options.ts'
+import { type CachedFunction, type CachedOptions, cachedFunction } from './calls/cached.ts'
 import { invalidateTags } from './calls/clears.ts'
 import { CounterHandle } from './counter.ts'
 
@@ -38,13 +31,6 @@ const NO_USAGE = recordOf(STORE_STATS, () => 0)
 /** `load` or `loadMany`. */
 type Loader<K, C, R> = (key: K, context: C, within?: Within) => R
 type SharedDeps = CacheHandleDeps & Pick<Context, 'catalog' | 'compressor' | 'detach'>
-
-/** A function with a cache for its results. The key is the list of its arguments. */
-export interface Cached<A extends KeyPart[], R> {
-  (...args: A): Promise<R>
-  /** The cache of the results, for example to delete one of them. Its keys are lists of arguments. */
-  readonly cache: LoadingCache<R, A>
-}
 
 const COUNTERS_MAX = 4_096
 
@@ -116,22 +102,8 @@ export class CacheRegistry {
     return totalsOf(all.map(({ definition }) => definition.counters))
   }
 
-  /** `fn` is the loader of the cache. It runs in the primary of the key, if that process has declared it too. */
-  cached(
-    name: string,
-    fn: (...args: KeyPart[]) => Awaitable<unknown>,
-    options: CacheOptions<never, never>
-  ): Cached<KeyPart[], unknown> {
-    const problem = problemOfCached(name, fn, options)
-    if (problem !== undefined) throw new MeshError('ERR_MESH_OPTION', problem, { cache: name })
-
-    const load = (args: readonly KeyPart[]): Awaitable<unknown> => fn(...args)
-    const cache = this.cache(name, { ...options, load: load as never })
-    const call = async (...args: KeyPart[]): Promise<unknown> => {
-      if (args.length === 0) throw withoutArguments(name)
-      return cache.get(args)
-    }
-    return Object.assign(call, { cache: cache as unknown as LoadingCache<unknown, KeyPart[]> })
+  cached(name: string, fn: (...args: unknown[]) => unknown, options: CachedOptions): CachedFunction {
+    return cachedFunction(name, fn, options, cacheOptions => this.cache(name, cacheOptions))
   }
 
   /** In all caches, even those that only other processes have declared. */
@@ -166,31 +138,10 @@ export class CacheRegistry {
   }
 }
 
-function problemOfCached(name: string, fn: unknown, options: unknown): string | undefined {
-  const advice = `Write mesh.cached('${name}', id => db.product(id), { ttl: '1h' }).`
-  if (typeof fn !== 'function')
-    return `Expected the second argument of cached to be a function, got ${got(fn)}. ${advice}`
-  if (typeof options !== 'object' || options === null)
-    return `Expected the options of cached, got ${got(options)}. ${advice}`
-  if ('keyFilter' in options)
-    return `A cached function has a result for all arguments, so '${name}' takes no keyFilter. Leave keyFilter out, or declare mesh.cache('${name}', { load, keyFilter }).`
-  if ('load' in options)
-    return `The function given to cached is the loader of '${name}', so it takes no load. Leave load out, or declare mesh.cache('${name}', { load }).`
-  return undefined
-}
-
 function tooManyCounters(name: string): MeshError {
   return new MeshError(
     'ERR_MESH_OPTION',
     `A process may declare ${COUNTERS_MAX} counters, and '${name}' is one more. Put users and times into keys, and not into names: counter.add([user, day]).`,
-    { cache: name }
-  )
-}
-
-function withoutArguments(name: string): MeshError {
-  return new MeshError(
-    'ERR_MESH_KEY',
-    `The cached function '${name}' was called without arguments, but its arguments are the key. Give it one, like ${JSON.stringify('all')}.`,
     { cache: name }
   )
 }

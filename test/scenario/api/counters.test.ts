@@ -195,8 +195,10 @@ describe('a cached function', () => {
       { ttl: '1h' }
     )
     expect((await errorOf(t, wrong('k'))).code).toBe('ERR_MESH_LOAD')
-    expect((await errorOf(t, (wrong as unknown as () => Promise<unknown>)())).message).toContain('without arguments')
-    expect((await errorOf(t, wrong(undefined as never))).code).toBe('ERR_MESH_KEY')
+    for (const args of [[], [undefined], [null], ['k', { page: 1 }]]) {
+      const error = await errorOf(t, wrong(...(args as [string])))
+      expect(error).toMatchObject({ code: 'ERR_MESH_KEY', message: expect.stringContaining('Pass the option key') })
+    }
   })
 
   it('needs a function and options, and takes no `load`', async () => {
@@ -210,6 +212,8 @@ describe('a cached function', () => {
     expect(declare('f', () => 1, '1h')).toThrow('options of cached')
     expect(declare('f', () => 1, {})).toThrow("ttl of cache 'f'")
     expect(declare('f', () => 1, { ttl: 1, load: () => 1 })).toThrow('it takes no load')
+    expect(declare('f', () => 1, { ttl: 1, key: 'all' })).toThrow("key of the cached function 'f' to be a function")
+    expect(declare('f', () => 1, { ttl: 1, key: () => 'all', loadMany: () => [] })).toThrow('it takes no loadMany')
   })
 })
 

@@ -21,12 +21,14 @@ const MISTAKES = [
   ["mesh.cache('a', { ttl: '1m', jiter: 0 })", "Did you mean to write 'jitter'?"],
   ["mesh.cache('a', { ttl: '1m', load: product, keyFilter: { key: 9 } })", "Did you mean to write 'keys'?"],
   ["mesh.cache('a', { ttl: '1x', load: product })", `Type '"1x"' is not assignable`],
-  [
-    "mesh.cache('a', { ttl: '1m', load: (id: Date) => product('1') })",
-    "Type 'string' is not assignable to type 'Date'"
-  ],
+  ["mesh.cache('a', { ttl: '1m', load: (id: Date) => product('1') })", 'A key is a string or an array'],
   ["mesh.cache<number>('a', { ttl: '1m', load: product })", "is not assignable to type 'number'"],
-  ["mesh.cached('a', product, { backups: 2 })", "Property 'ttl' is missing"]
+  ["mesh.cache('a', { ttl: '1m', load: (id: number) => id })", 'write load: (id: string) => find(Number(id))'],
+  ["mesh.cache('a', { ttl: '1m', load: async (id: number, { signal }) => signal })", 'For a number, write'],
+  ["mesh.cached('a', product, { backups: 2 })", "Property 'ttl' is missing"],
+  ["mesh.cached('a', (query: { page: number }) => query.page, { ttl: '1m' })", "Property 'key' is missing"],
+  ["mesh.cached('a', (team: string, after?: string) => after ?? team, { ttl: '1m' })", "Property 'key' is missing"],
+  ["mesh.cached('a', (at: Date) => at, { ttl: '1m', key: at => at })", "Type 'Date' is not assignable to type 'Key'"]
 ] as const
 
 it('TypeScript names the wrong or missing option first', () => {

@@ -193,6 +193,16 @@ same<LoadingCache<number, [sku: string, pieces: number]>, typeof priceOf.cache>(
 await priceOf(3, 'lamp')
 // @ts-expect-error a Date cannot be part of a key
 mesh.cached('dated', (at: Date) => at.getTime(), { ttl: '1m' })
+const search = mesh.cached('search', async (query: { text: string }, _signal?: AbortSignal) => [query.text], {
+  ttl: '1m',
+  key: query => query.text,
+  tags: (titles, key) => [...titles, key]
+})
+const titles = await search({ text: 'lamp' }, AbortSignal.timeout(100))
+same<string[], typeof titles>(true)
+same<Cache<string[], string>, typeof search.cache>(true)
+// @ts-expect-error the arguments are those of the function, not the key
+await search('lamp')
 
 const made = await sessions.getOrSet('abc', () => ({ user: 'ann' }), { ttl: '5m' })
 same<{ user: string }, typeof made>(true)
