@@ -22,6 +22,12 @@ it('every command on a page exists', () => {
   expect(named.length).toBeGreaterThan(3)
 })
 
+it('Getting started installs the file that npm pack writes', () => {
+  const page = readFileSync(join(ROOT, 'lib/docs/start/getting-started.md'), 'utf8')
+  const { version } = JSON.parse(readFileSync(join(ROOT, 'package.json'), 'utf8')) as { version: string }
+  expect(page).toContain(`npm install ./cachemesh-${version}.tgz`)
+})
+
 it('the page about versions names the programs that CI runs, and the oldest Node of the package', () => {
   const page = readFileSync(join(ROOT, 'lib/docs/reference/versions.md'), 'utf8')
   const { engines } = JSON.parse(readFileSync(join(ROOT, 'package.json'), 'utf8')) as { engines: { node: string } }
