@@ -109,7 +109,7 @@ export interface Locks {
  * import { createLocks } from 'cachemesh/lock'
  *
  * const locks = createLocks(mesh, { minMembers: 2 }) // for three processes
- * await locks.using('migrate', () => migrate()) // waits until this process has found another one
+ * await locks.using('migrate', () => db.query('SELECT migrate()')) // waits for a second process
  */
 export function createLocks(mesh: Mesh, options?: LocksOptions): Locks {
   checkMesh(mesh)
