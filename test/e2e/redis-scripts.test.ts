@@ -1,9 +1,9 @@
 /** Scripts of Redis clients. Their thread runs the compiled program, so the server is in a process of its own. */
 import { join } from 'node:path'
 import { Redis } from 'ioredis'
-import { afterAll, describe, expect, it } from 'vitest'
+import { afterAll, describe, expect, it, onTestFinished } from 'vitest'
 import { run as runProgram } from './package/packed.ts'
-import { Processes } from './processes.ts'
+import { Processes, until } from './processes.ts'
 
 const processes = new Processes()
 const [member] = await processes.mesh(1, { name: 'scripts' })
@@ -148,7 +148,7 @@ describe('a script', () => {
   })
 
   it('changes nothing if it takes too long', async () => {
-    await expect(runOn('half', "redis.call('set', KEYS[1], 1) while true do end")).rejects.toThrow(/changed nothing/)
+    await expect(runOn('half', "redis.call('set', KEYS[1], 1) while true do end")).rejects.toThrow(/changed no key/)
     expect(await redis.exists('half')).toBe(0)
   })
 
@@ -161,6 +161,12 @@ describe('a script', () => {
   it('gets the reply of each command, also if its thread is woken too early', async () => {
     const cwd = join(import.meta.dirname, '../../dist/test/e2e')
     expect(await runProgram(process.execPath, ['script-program.js'], { cwd })).toEqual({ code: 0, output: '[1,2,3]\n' })
+  })
+
+  it('may wait for a command for longer than its time limit, as under the backpressure of PUBLISH', async () => {
+    const cwd = join(import.meta.dirname, '../../dist/test/e2e')
+    const ran = await runProgram(process.execPath, ['script-program.js', 'slow'], { cwd })
+    expect(ran).toEqual({ code: 0, output: '[1,2,3]\n' })
   })
 
   it.each([
@@ -192,5 +198,50 @@ describe('a script', () => {
     expect([await redis.evalsha(hash, 0), await redis.script('EXISTS', hash, 'x')]).toEqual([7, [1, 0]])
     await redis.script('FLUSH')
     await expect(redis.evalsha(hash, 0)).rejects.toThrow(/^NOSCRIPT/)
+  })
+})
+
+describe('a script without keys', () => {
+  /** As sharedb-redis-pubsub does. */
+  const PUBLISH_TO_ALL = `
+    local counts = {}
+    for i = 2, #ARGV do counts[i - 1] = redis.call('publish', ARGV[i], ARGV[1]) end
+    return counts`
+
+  async function messagesOf(...channels: string[]): Promise<string[]> {
+    const subscriber = new Redis(path)
+    onTestFinished(() => subscriber.disconnect())
+    const messages: string[] = []
+    subscriber.on('message', (channel, text) => messages.push(`${text} on ${channel}`))
+    await subscriber.subscribe(...channels)
+    return messages
+  }
+
+  it('publishes in order, and gets the number of subscribers', async () => {
+    const messages = await messagesOf('first', 'second')
+    expect(await run(PUBLISH_TO_ALL, 'hello', 'first', 'unused', 'second')).toEqual([1, 0, 1])
+    await until('both messages have arrived', () => messages.length === 2)
+    expect(messages).toEqual(['hello on first', 'hello on second'])
+  })
+
+  it('may publish to a shard channel', async () => {
+    expect(await run("return redis.call('SPUBLISH', 'news', 'text')")).toBe(0)
+  })
+
+  it('is stopped if it publishes for ever', async () => {
+    const script = "while true do redis.call('PUBLISH', 'flood', ARGV[1]) end"
+    await expect(run(script, 'x'.repeat(1_000))).rejects.toThrow(/more than \d+ (ms|bytes of text)/)
+  })
+
+  it.each([
+    ["redis.call('PUBLISH', 'news')", /wrong number of arguments/],
+    ["redis.call('GET', 'key')", /can only publish/],
+    ["redis.call('SUBSCRIBE', 'news')", /can only publish/]
+  ])('is refused %s', async (script, why) => {
+    await expect(run(script)).rejects.toThrow(why)
+  })
+
+  it('is the only kind that may publish, because one with a key may run twice', async () => {
+    await expect(runOn('news', "redis.call('PUBLISH', KEYS[1], 'text')")).rejects.toThrow(/unknown command/)
   })
 })

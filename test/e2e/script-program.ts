@@ -1,5 +1,7 @@
-/** Runs a script whose commands reply with 1, 2 and 3, and prints its result. */
+/** Runs a script whose commands reply with 1, 2 and 3, and prints its result. With the argument `slow`, the second waits. */
+import { setTimeout as sleep } from 'node:timers/promises'
 import { ScriptThread } from '../../lib/integrations/redis/scripts/script-thread.ts'
+import { SCRIPT_MS_MAX } from '../../lib/integrations/redis/scripts/script-timer.ts'
 
 const source = Buffer.from("return {redis.call('a'), redis.call('b'), redis.call('c')}")
 const thread = new ScriptThread()
@@ -13,13 +15,19 @@ Atomics.notify = (signal, index) => {
   return notify(signal as Int32Array, index)
 }
 
-function reply(): number {
+function replyAfterWakeUps(): number {
   for (let i = 0; i < 20; i++) {
     wakeLate()
     Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5)
   }
   return ++calls
 }
+
+function replySlowly(): number | Promise<number> {
+  return ++calls === 2 ? sleep(1.5 * SCRIPT_MS_MAX, calls) : calls
+}
+
+const reply = process.argv[2] === 'slow' ? replySlowly : replyAfterWakeUps
 
 // The thread keeps no process alive.
 const alive = setInterval(() => {}, 1_000)

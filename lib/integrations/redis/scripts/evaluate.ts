@@ -1,4 +1,4 @@
-/** `EVAL` and its relatives. A script has one key, and its commands take effect together. */
+/** `EVAL` and its relatives. A script has one key, and its commands take effect together. One without keys may publish. */
 import type { CommandName, RunCommand, Version } from '../../../index.ts'
 import { filledKeyOf } from '../blocking/hints.ts'
 import { keysOfBlocking, tryInTransaction } from '../blocking/reads-and-pops.ts'
@@ -8,7 +8,6 @@ import { loggable, OK, type Protocol, Refusal, type Reply, refusalOf, severalKey
 import { type Answer, integerOf, type Request, type Session, wordOf } from '../session.ts'
 import { replyFrom } from '../strings.ts'
 import type { CallCommand } from './script-thread.ts'
-import { noCommands } from './scripts.ts'
 
 const NO_QUEUES = 'Job queues such as BullMQ need Redis or a database. Other scripts must use one key at a time.'
 
@@ -23,15 +22,24 @@ export async function evaluate(session: Session, [command, source, count, ...res
   const [keys, given] = [rest.slice(0, keyCount), rest.slice(keyCount)]
   const [key] = keys
   // A script gets a refusal as a value of Lua, and may ignore it.
+  const reported = (reply: Reply) => session.reported(reply)
   const interpret = (call: CallCommand) =>
-    scripts.run(script, keys, given, words =>
-      session.reported(wordOf(words[0]) === 'SELECT' ? select(session, words) : call(words))
-    )
-  if (key === undefined) return interpret(noCommands)
+    scripts.run(script, keys, given, words => {
+      const answer = wordOf(words[0]) === 'SELECT' ? select(session, words) : call(words)
+      return answer instanceof Promise ? answer.catch(refusalOf).then(reported) : reported(answer)
+    })
+  if (key === undefined) return interpret(words => callWithoutKeys(session, words))
   // Scripts get replies in the types of RESP 2.
   return transactOn(session, key, 2, (call, run) =>
     script.known === undefined ? interpret(call) : script.known(run, given)
   )
+}
+
+/** ShareDB publishes in this way. A script with a key must not, because a conflict makes it run again. */
+function callWithoutKeys(session: Session, request: Request): Answer {
+  const word = wordOf(request[0])
+  if (word === 'PUBLISH' || word === 'SPUBLISH') return session.execute(request)
+  return new Unsupported('ERR a script without keys can only publish. Pass the key that it uses in KEYS.')
 }
 
 /** `@sesamecare-oss/redlock`, which Hocuspocus uses, begins each script with `SELECT`. */

@@ -30,7 +30,7 @@ let textBytes = 0
 function count(bytes: number): void {
   textBytes += bytes
   if (textBytes > TEXT_BYTES_MAX)
-    throw new RangeError(`the script has made more than ${TEXT_BYTES_MAX} bytes of text. It has changed nothing.`)
+    throw new RangeError(`the script has made more than ${TEXT_BYTES_MAX} bytes of text. It has changed no key.`)
 }
 
 function countByteArrays(): void {

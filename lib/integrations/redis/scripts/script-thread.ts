@@ -10,12 +10,11 @@ import { MessageChannel, type MessagePort, Worker } from 'node:worker_threads'
 import { NO_LIST, plain, Refusal, type Reply, Status, Unsupported } from '../replies.ts'
 import type { LuaScript, LuaValue } from './lua.ts'
 import type { ThreadData, ThreadMessage } from './program.ts'
+import { SCRIPT_MS_MAX, ScriptTimer } from './script-timer.ts'
 
-/** Runs a command of the script. Its error has the words of Redis. */
-export type CallCommand = (words: readonly Buffer[]) => Reply
+/** Runs a command of the script. Its error has the words of Redis. While a promise is pending, all scripts wait. */
+export type CallCommand = (words: readonly Buffer[]) => Reply | Promise<Reply>
 
-const SCRIPT_MS_MAX = 1_000
-const CHECK_MS = 50
 const WAITING_MAX = 1_024
 const MEMORY = { maxOldGenerationSizeMb: 32, maxYoungGenerationSizeMb: 8 }
 
@@ -23,7 +22,8 @@ const CLOSED = 'ERR the server has closed'
 const EXITED = 'the thread of the scripts has exited'
 const NO_PROGRAM =
   'ERR scripts need a file of cachemesh that is not there. A bundler has probably left it out. Keep cachemesh out of the bundle (external).'
-const TOO_MUCH_MEMORY = `ERR the script needs more than ${MEMORY.maxOldGenerationSizeMb} MB of memory. It has changed nothing.`
+const TOO_SLOW = `ERR the script has run for more than ${SCRIPT_MS_MAX} ms. It has changed no key.`
+const TOO_MUCH_MEMORY = `ERR the script needs more than ${MEMORY.maxOldGenerationSizeMb} MB of memory. It has changed no key.`
 /** Lua's error for a library or function that scripts have in Redis, and not here. */
 const MISSING_IN_LUA = /a nil value \((?:global|field) '(cjson|cmsgpack|struct|bit|sha1hex|setresp|getn|pow)'\)/
 
@@ -68,16 +68,17 @@ export class ScriptThread {
     this.#worker ??= startWorker(this.#signal)
     const ending = new AbortController()
     this.#stop = why => ending.abort(why)
-    let clock: NodeJS.Timeout | undefined
+    let timer: ScriptTimer | undefined
     try {
       const { worker, replies } = await this.#worker
-      clock = this.#watch()
+      timer = new ScriptTimer(() => this.#stop(new Unsupported(TOO_SLOW)))
       const words = given && { KEYS: given.KEYS.map(exact), ARGV: given.ARGV.map(exact) }
       worker.postMessage({ source: exact(source), given: words } satisfies LuaScript)
       for (;;) {
         const [message] = (await once(worker, 'message', ending)) as [Exclude<ThreadMessage, 'ready'>]
         if ('result' in message) return message.result
-        replies.postMessage(luaOf(call(message.call.map(bufferOf))))
+        const answer = call(message.call.map(bufferOf))
+        replies.postMessage(luaOf(answer instanceof Promise ? await timer.pausedFor(answer) : answer))
         Atomics.add(this.#signal, 0, 1)
         Atomics.notify(this.#signal, 0)
       }
@@ -87,18 +88,8 @@ export class ScriptThread {
       this.#worker = undefined
       throw ending.signal.aborted ? ending.signal.reason : reasonOf(error as NodeJS.ErrnoException)
     } finally {
-      clearInterval(clock)
+      timer?.stop()
     }
-  }
-
-  /** While the application itself is blocked, the script may wait for a command. That time does not count. */
-  #watch(): NodeJS.Timeout {
-    let ms = 0
-    return setInterval(() => {
-      ms += CHECK_MS
-      if (ms > SCRIPT_MS_MAX)
-        this.#stop(new Unsupported(`ERR the script has run for more than ${SCRIPT_MS_MAX} ms. It has changed nothing.`))
-    }, CHECK_MS)
   }
 }
 

@@ -56,4 +56,5 @@ export class Scripts {
   }
 }
 
-export const noCommands: CallCommand = () => new Unsupported('ERR a script without keys runs no commands')
+/** A script that is only compiled calls nothing. */
+const noCommands: CallCommand = () => null
