@@ -51,6 +51,12 @@ const HANDLERS = {
 
 export type Handler = keyof typeof HANDLERS
 
+/** This process is blocked meanwhile. */
+function outputOfChild(script: string, env: NodeJS.ProcessEnv): string {
+  const options = { env: { ...process.env, ...env }, encoding: 'utf8' } as const
+  return execFileSync(process.execPath, [...process.execArgv, '-e', script], options).trim()
+}
+
 const commands = {
   url: async () => url,
   handle: async (signal: NodeJS.Signals, handler: Handler) => HANDLERS[handler](signal),
@@ -65,12 +71,18 @@ const commands = {
     const [inThread] = await once(new Worker(new URL(`data:text/javascript,${code}`)), 'message')
     return inThread as string
   },
-  /** The child prints its URL once that server has answered. This process is blocked meanwhile. */
+  /** The child connects with a host, a port and a password, and prints the port once that server has answered. */
+  async portOfChild(env: NodeJS.ProcessEnv) {
+    const script = `const { REDIS_HOST: host, REDIS_PORT: port, REDIS_PASSWORD: password } = process.env
+      const redis = new (require('ioredis').Redis)({ host, port, password })
+      redis.ping().then(() => redis.quit()).then(() => console.log(port))`
+    return outputOfChild(script, env)
+  },
+  /** The child prints its URL once that server has answered. */
   async urlOfChild(env: NodeJS.ProcessEnv) {
     const script = `const redis = new (require('ioredis').Redis)(process.env.REDIS_URL)
       redis.ping().then(() => redis.quit()).then(() => console.log(process.env.REDIS_URL))`
-    const options = { env: { ...process.env, ...env }, encoding: 'utf8' } as const
-    return execFileSync(process.execPath, [...process.execArgv, '-e', script], options).trim()
+    return outputOfChild(script, env)
   }
 }
 

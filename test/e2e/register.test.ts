@@ -20,6 +20,7 @@ import type { Commands, Handler } from './redis-application.ts'
 const ROOT = resolve(import.meta.dirname, '../..')
 const REGISTER = ['--import', 'cachemesh/register']
 const URL_OF_SERVER = /^redis:\/\/:[\w-]{32,}@127\.0\.0\.1:\d+$/
+const PARTS = 'REDIS_HOST=host,REDIS_PORT=port,REDIS_PASSWORD=password'
 const KEYS = Array.from({ length: 200 }, (_, i) => `key ${i}`)
 
 let dir: string
@@ -60,7 +61,7 @@ describe('an application', () => {
     expect(await parent.ask('urlOfChild', { CACHEMESH_NAME: '' })).toBe(url)
   })
 
-  it.for([{ REDIS_URL: '' }, { CACHEMESH_NAME: 'another' }, { CACHEMESH_URL_VARIABLES: 'REDIS_URL,PUBSUB' }])(
+  it.for([{ REDIS_URL: '' }, { CACHEMESH_NAME: 'another' }, { CACHEMESH_REDIS_VARIABLES: 'REDIS_URL,PUBSUB' }])(
     'has a child with its own server, if it passes %j',
     async env => {
       const parent = await application()
@@ -76,6 +77,33 @@ describe('an application', () => {
     await killed.kill()
     expect(await survivor.ask('read', KEYS)).toEqual(KEYS)
   })
+})
+
+describe('an application that reads a host, a port and a password', () => {
+  const parentOf = () => application({ CACHEMESH_REDIS_VARIABLES: `REDIS_URL,${PARTS}` })
+  const WITHOUT_URL = { CACHEMESH_REDIS_VARIABLES: PARTS, REDIS_URL: '' }
+
+  it('gets them under its own names, and no URL', async () => {
+    const script = `const { db__host: host, db__port: port, db__pass: password, REDIS_URL = 'no URL' } = process.env
+      const redis = new (require('ioredis').Redis)({ host, port, password })
+      redis.ping().then(reply => console.log(reply, host, REDIS_URL)).then(() => redis.quit())`
+    const env = { CACHEMESH_REDIS_VARIABLES: 'db__host=host, db__port=port, db__pass=password' }
+    expect(await node(['-e', script], env)).toEqual({ code: 0, output: 'PONG 127.0.0.1 no URL\n' })
+  })
+
+  it('shares its server with its child processes', async () => {
+    const parent = await parentOf()
+    expect(await parent.ask('portOfChild', WITHOUT_URL)).toBe(new URL(await parent.ask('url')).port)
+  })
+
+  it.for([{ REDIS_PORT: '' }, { CACHEMESH_NAME: 'another' }])(
+    'has a child with its own server, if it passes %j',
+    async env => {
+      const parent = await parentOf()
+      const port = await parent.ask('portOfChild', { ...WITHOUT_URL, ...env })
+      expect(port).not.toBe(new URL(await parent.ask('url')).port)
+    }
+  )
 })
 
 describe('the end of a process', () => {
@@ -163,7 +191,7 @@ describe('each worker has its own server in one mesh', () => {
 
 describe('the environment', () => {
   it('may name other variables for the URL, and REDIS_URL then stays as it is', async () => {
-    const env = { CACHEMESH_URL_VARIABLES: 'REDIS, PUBSUB', REDIS_URL: 'redis://queues' }
+    const env = { CACHEMESH_REDIS_VARIABLES: 'REDIS, PUBSUB', REDIS_URL: 'redis://queues' }
     const { output } = await node(['-p', "['REDIS', 'PUBSUB', 'REDIS_URL'].map(name => process.env[name]).join()"], env)
     const [first, ...others] = output.trim().split(',')
     expect(first).toMatch(URL_OF_SERVER)
@@ -173,6 +201,16 @@ describe('the environment', () => {
   it('configures the member', async () => {
     const alone = await application({ CACHEMESH_MIN_MEMBERS: '2' })
     await expect(clientOf(await alone.ask('url')).set('key', 'value')).rejects.toThrow(/minMembers/)
+  })
+
+  it('may name a directory, from which the keys are restored after a restart of all processes', async () => {
+    const env = { CACHEMESH_PERSIST: join(dir, 'cache') }
+    const before = await application(env)
+    await before.ask('write', KEYS)
+    before.child.kill('SIGTERM')
+    await before.ended
+    const after = await application(env)
+    expect(await after.ask('read', KEYS)).toEqual(KEYS)
   })
 
   it('starts no member in npm, which would take the port of the application', async () => {
@@ -193,7 +231,12 @@ describe('the environment', () => {
   it.for([
     [{ CACHEMESH_NAME: '' }, /Set CACHEMESH_NAME/],
     [{ REDIS_URL: 'redis://:hunter2@cache' }, /^(?!.*hunter2).*REDIS_URL is already set/],
-    [{ CACHEMESH_URL_VARIABLES: 'redis://:hunter2@cache' }, /^(?!.*hunter2).*Expected CACHEMESH_URL_VARIABLES/],
+    [{ CACHEMESH_REDIS_VARIABLES: 'redis://:hunter2@cache' }, /^(?!.*hunter2).*Expected CACHEMESH_REDIS_VARIABLES/],
+    [{ CACHEMESH_REDIS_VARIABLES: 'REDIS_URL,REDIS_PASSWORD=hunter2' }, /^(?!.*hunter2).*entry 2 is not/],
+    [{ CACHEMESH_REDIS_VARIABLES: 'REDIS_HOST=host,REDIS_PORT=port' }, /no variable for the password/],
+    [{ CACHEMESH_REDIS_VARIABLES: 'REDIS_PASSWORD=password' }, /no variable for the port/],
+    [{ CACHEMESH_REDIS_VARIABLES: PARTS, REDIS_HOST: 'cache' }, /REDIS_HOST is already set/],
+    [{ CACHEMESH_REDIS_VARIABLES: PARTS, REDIS_PASSWORD: 'hunter2' }, /^(?!.*hunter2).*REDIS_PASSWORD is already set/],
     [{ CACHEMESH_INSECURE: 'maybe' }, /CACHEMESH_INSECURE to be true or false, got 'maybe'/],
     [{ CACHEMESH_MIN_MEMBERS: 'most' }, /CACHEMESH_MIN_MEMBERS as a whole number .* got 'most'/],
     [{ CACHEMESH_MEMORY: 'much' }, /memory .* got 'much'/],

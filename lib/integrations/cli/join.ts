@@ -35,12 +35,13 @@ export function regionsIn(text: string, name: string): NonNullable<MeshOptions['
 /** The options of a member that holds keys, except those that `joinMesh` adds. */
 export function memberOptionsOf(settings: Settings): Omit<MeshOptions, 'name'> {
   const { options, nameOf = flagOf } = settings
-  const { listen, announce, memory, region, regions, 'min-members': minMembers = '1' } = options
+  const { listen, announce, memory, persist, region, regions, 'min-members': minMembers = '1' } = options
   return {
     discovery: [sourceOf(settings)],
     listen,
     announce: announce?.split(','),
     memory: memory as Bytes | undefined,
+    persist,
     minMembers: wholeNumber(nameOf('min-members'), minMembers, 1, MIN_MEMBERS_MAX),
     region,
     regions: regions === undefined ? undefined : regionsIn(regions, nameOf('regions'))

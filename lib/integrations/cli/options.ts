@@ -53,6 +53,11 @@ export const OPTIONS = {
     value: '<size>',
     help: 'The most that this member stores, like 512mb. Default: up to 256mb.'
   },
+  persist: {
+    type: 'string',
+    value: '<path>',
+    help: 'A directory in which this member saves its values. Default: none.'
+  },
   'min-members': {
     type: 'string',
     value: '<number>',
@@ -82,7 +87,7 @@ export const OPTIONS = {
 /** They say which mesh is meant. */
 export const MESH = ['mesh', 'seeds', 'secret-file', 'insecure'] as const
 /** The options of a member that holds keys. `cachemesh/register` reads them from environment variables. */
-export const JOINING = ['listen', 'announce', 'memory', 'region', 'regions', ...MESH] as const
+export const JOINING = ['listen', 'announce', 'memory', 'persist', 'region', 'regions', ...MESH] as const
 
 export type OptionName = keyof typeof OPTIONS
 export type Options = ReturnType<typeof parseArgs<{ options: typeof OPTIONS }>>['values']

@@ -6,8 +6,9 @@ import { WrongUsage } from '../cli/call.ts'
 import { joinMesh } from '../cli/connect.ts'
 import { memberOptionsOf } from '../cli/join.ts'
 import { serveRedis } from '../redis.ts'
-import { newPassword, variableOf } from './environment.ts'
+import { variableOf } from './environment.ts'
 import type { Report, ThreadData } from './member-thread.ts'
+import { newPassword } from './redis-variables.ts'
 
 const { options, port, sent } = workerData as ThreadData
 

@@ -3,10 +3,11 @@
  *
  *   CACHEMESH_NAME=shop node --import cachemesh/register app.js
  *
- * Before the application loads, it starts a member and a Redis server in this process, and sets REDIS_URL. The server is
- * there until the application has finished. The member then hands its keys over, as the last step of the process.
+ * Before the application loads, it starts a member and a Redis server in this process, and sets REDIS_URL or the
+ * variables of `redis-variables.ts`. The server is there until the application has finished. The member then hands its keys
+ * over, as the last step of the process.
  *
- * Child processes inherit both the option and the URL. They use the server of their parent, because a member in each
+ * Child processes inherit both the option and the variables. They use the server of their parent, because a member in each
  * short-lived child would move a share of the keys there and back.
  */
 import cluster from 'node:cluster'
@@ -14,8 +15,9 @@ import { basename } from 'node:path'
 import { isMainThread } from 'node:worker_threads'
 import { WrongUsage } from '../cli/call.ts'
 import { beforeProcessEnds } from './before-end.ts'
-import { environment, inheritsServer, optionsIn, setVariable, urlVariablesIn } from './environment.ts'
+import { environment, optionsIn, setVariable } from './environment.ts'
 import { MemberThread } from './member-thread.ts'
+import { inheritsServer, partsOf, redisVariablesIn } from './redis-variables.ts'
 
 /** NODE_OPTIONS also reaches the programs that start the application. They would take its port and a share of its keys. */
 const LAUNCHER = /^(npm|npx|pnpm|yarn|pm2|pm2-runtime)(-cli|-[\d.]+)?(\.[cm]?js)?$/
@@ -25,7 +27,7 @@ const PM2_CONTAINER = 'ProcessContainerFork.js'
 
 const program = basename(process.argv[1] ?? '')
 
-// Worker threads load this module too. They inherit the URL, and share the server of their process.
+// Worker threads load this module too. They inherit the variables, and share the server of their process.
 if (isMainThread && !LAUNCHER.test(program)) {
   try {
     register()
@@ -38,12 +40,12 @@ if (isMainThread && !LAUNCHER.test(program)) {
 
 function register(): void {
   const env = environment()
+  const variables = redisVariablesIn(env)
   // Workers are the application itself. Each needs a member, so that the keys have backups in other processes.
   const isWorker = cluster.isWorker || program === PM2_CONTAINER
-  if (!isWorker && inheritsServer(env)) return
-  const variables = urlVariablesIn(env)
+  if (!isWorker && inheritsServer(variables, env)) return
   const thread = new MemberThread(optionsIn(env), env)
-  const url = thread.waitForUrl()
-  for (const variable of variables) setVariable(variable, url)
+  const parts = partsOf(thread.waitForUrl())
+  for (const { name, part } of variables) setVariable(name, parts[part])
   beforeProcessEnds(() => thread.leave())
 }
