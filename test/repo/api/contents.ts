@@ -28,7 +28,7 @@ const ENTRIES: Readonly<Record<string, readonly [summary: string, guide: string]
   'rate-limit': ['Stores for the rate limiters of Express, Hono, Fastify and Nest.', 'integrations/rate-limits.md'],
   redis: ['A server for Redis clients.', 'integrations/other-languages.md'],
   register: [
-    'This entry has no exports. Preload it with `node --import cachemesh/register app.js`: it starts a member and a Redis server inside the process, and sets `REDIS_URL` before your application loads.',
+    'This entry has no exports. Preload it with `node --import cachemesh/register app.js`: it starts a member and a Redis server inside the process, and sets `REDIS_URL`, or the variables that you name, before your application loads.',
     'start/replace-redis.md#run-an-unchanged-application'
   ],
   session: ['A session store for `express-session` and `@fastify/session`.', 'integrations/sessions.md'],
