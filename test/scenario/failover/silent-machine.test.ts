@@ -23,7 +23,7 @@ it('reads do not wait for a dead member whose link is still open', async () => {
 
 it('a member that has paused for 6 s reads the values of others at once, and loads none', async () => {
   let loads = 0
-  const t = await withProducts(3, 8411, { backups: 1, load: (id: string) => `row ${id} ${loads++}` })
+  const t = await withProducts(3, 8413, { backups: 1, load: (id: string) => `row ${id} ${loads++}` })
   const keys = Array.from({ length: 100 }, (_, i) => `key-${i}`)
   await t.until(products(t, FIRST).getMany(keys))
   t.pause(LOST)
