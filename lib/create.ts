@@ -246,7 +246,12 @@ async function portsOf(settings: MeshSettings): Promise<Ports> {
   const log = logOf(settings)
   const network = await nodeNetwork(settings, log)
   return {
-    ...{ ...network, clock: nodeClock(), random: nodeRandom(), detach: detachHere(), log, tracing: nodeTracing },
+    ...network,
+    clock: nodeClock(),
+    random: nodeRandom(),
+    detach: detachHere(),
+    log,
+    tracing: nodeTracing,
     compressor: zlibCompressor,
     secretsFor: purpose => secretsFor(purpose, settings, log)
   }

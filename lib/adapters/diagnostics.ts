@@ -14,7 +14,7 @@ class NodeTraceChannel implements TraceChannel {
     this.#channel = tracingChannel(`cachemesh.${name}`)
   }
 
-  get isHeard(): boolean {
+  get hasSubscribers(): boolean {
     return this.#channel.hasSubscribers
   }
 

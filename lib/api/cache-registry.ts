@@ -54,7 +54,7 @@ export class CacheRegistry {
     if (options === undefined && known !== undefined) return known
     const definition = options === undefined ? bareDefinition(name) : cacheDefinition(name, options)
     for (const option of LIFETIMES) this.#deps.shortTtls.check(options?.[option], option, 'cache', name)
-    if (known !== undefined && !known.definition.isBare) checkRedefinition(known.definition, definition, 'cache')
+    if (known !== undefined && !known.definition.isUndeclared) checkRedefinition(known.definition, definition, 'cache')
     // A declaration without one of these functions keeps that of the declaration before.
     const { load, loadMany, writer, merge, tagsOf, isExpectedError, counters } = known?.definition ?? {}
     const { serializer } = options?.codec === undefined ? (known?.definition ?? definition) : definition
@@ -71,7 +71,7 @@ export class CacheRegistry {
       codec: withCompression(serializer, this.#deps.compressor, definition.compress),
       merge: options?.merge === 'latest' ? undefined : (this.#detachedMerge(definition.merge) ?? merge)
     }
-    if (!definition.isBare) this.#deps.catalog.declare(current)
+    if (!definition.isUndeclared) this.#deps.catalog.declare(current)
     if (known !== undefined) {
       known.definition = current
       return known

@@ -7,7 +7,7 @@ import { encodeKey, encodePrefix, type Key, type KeyPart } from '../base/codec/k
 import { got, MeshError, refuse } from '../base/errors.ts'
 import type { Clock } from '../base/ports/runtime.ts'
 import { type Bytes, type Duration, ttlMs } from '../base/units.ts'
-import { TIMEOUT_FACTOR } from '../cache/client/read.ts'
+import { TIMEOUT_FACTOR } from '../cache/client/pending-read.ts'
 import { type CacheDefinition, keepTermsOf, tagsOf } from '../cluster/topology/cache-definition.ts'
 import { ELAPSED_MS, type LifetimeTerms } from '../store/lifetime.ts'
 import { parseVersion } from '../store/version.ts'
@@ -299,7 +299,7 @@ export function prefixOf(options: PrefixOptions | undefined, cache: string): str
   return options === undefined || !('prefix' in options) ? '' : encodePrefix(options.prefix, cache)
 }
 
-/** A call outlasts the detection of a dead primary (PROTOCOL Q3). So it has two and a half times as long as one request. */
+/** A call outlasts the detection of a dead primary (requests.md Q3). So it has two and a half times as long as one request. */
 export function defaultTimeoutMs(timeoutMs: number): number {
   return timeoutMs * TIMEOUT_FACTOR
 }
@@ -331,7 +331,8 @@ export function entriesOf(
   const list = isIterable ? [...entries] : []
   const wrongAt = list.findIndex(entry => !Array.isArray(entry) || entry.length < 2 || entry.length > 3)
   if (isIterable && wrongAt === -1) return list
-  const [what, expected] = [`the entries of setMany of cache '${cache}'`, '[key, value] or [key, value, { ttl }] each']
+  const what = `the entries of setMany of cache '${cache}'`
+  const expected = '[key, value] or [key, value, { ttl }] each'
   return refuse(
     what,
     expected,

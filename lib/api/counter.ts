@@ -186,9 +186,9 @@ export class CounterHandle implements Counter<Key> {
   waitForBackups(options?: AckOptions): Promise<{ readonly acked: number }> {
     return this.#call('waitForBackups', options, async () => {
       const backupAcks = awaitedAcksOf(this.definition, 'counter', options)
-      const { unconfirmedWrites, longCalls } = this.#deps
+      const { unconfirmedWrites, callTracker } = this.#deps
       const waitForBackups = (ms: number) =>
-        longCalls.track(unconfirmedWrites.waitForBackups(this.definition, backupAcks, ms))
+        callTracker.track(unconfirmedWrites.waitForBackups(this.definition, backupAcks, ms))
       return { acked: await runCall(this.#deps.timeoutMs, options, waitForBackups) }
     })
   }

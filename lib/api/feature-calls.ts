@@ -4,7 +4,7 @@
  */
 import { orAborted } from '../base/async.ts'
 import type { Key } from '../base/codec/keys.ts'
-import type { CallLimits, WaitLimits } from '../cache/client/reads.ts'
+import type { CallLimits, WaitLimits } from '../cache/client/read-coalescer.ts'
 import type { WriteClient } from '../cache/client/write.ts'
 import type { ChangeOf, ReplyTo } from '../cluster/rpc/messages.ts'
 import type { CacheDefinition, Entry, Version } from '../cluster/topology/cache-definition.ts'

@@ -40,7 +40,7 @@ export interface HealthFacts
   readonly state: 'joining' | 'ready' | 'leaving' | 'left'
   /** Members that can hold keys, this one included. */
   readonly dataMembers: number
-  /** A data member is joining, or is cut off. It would go on without the files of this one (PROTOCOL D2). */
+  /** A data member is joining, or is cut off. It would go on without the files of this one (persistence.md D2). */
   readonly isAnyJoiningOrCutOff: boolean
   readonly minMembers: number
   /** Why other members refuse the clock of this one. */

@@ -10,8 +10,8 @@ import { checkTags } from '../base/codec/tags.ts'
 import { MeshError, refuse } from '../base/errors.ts'
 import type { Clock } from '../base/ports/runtime.ts'
 import { type Duration, ttlMs } from '../base/units.ts'
+import type { WaitLimits } from '../cache/client/read-coalescer.ts'
 import { type ReadOptions, type ReadRequest, STORED } from '../cache/client/read-request.ts'
-import type { WaitLimits } from '../cache/client/reads.ts'
 import type { Loader } from '../cache/loading/run-loader.ts'
 import { ACKS_ALL } from '../cluster/rpc/fields.ts'
 import { CACHE_ONLY, type ChangeOf } from '../cluster/rpc/messages.ts'
@@ -106,7 +106,7 @@ export function touchOf(
   }
 }
 
-/** A delete waits for all backups. One that missed it would return the value after it has become primary (PROTOCOL T1). */
+/** A delete waits for all backups. One that missed it would return the value after it has become primary (deletes.md T1). */
 export function removeOf(
   definition: CacheDefinition,
   key: Key,

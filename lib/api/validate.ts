@@ -56,7 +56,8 @@ function suggestionFor(name: string, known: ReadonlySet<string>): string | undef
 function isTypo(given: string, option: string): boolean {
   let same = 0
   while (same < given.length && given[same] === option[same]) same++
-  const [restGiven, restOption] = [given.slice(same), option.slice(same)]
+  const restGiven = given.slice(same)
+  const restOption = option.slice(same)
   return [restGiven, restGiven.slice(1)].some(rest => rest === restOption || rest === restOption.slice(1))
 }
 

@@ -161,7 +161,8 @@ function tagOf(table: string): string {
 function namesOf(table: Table): string[] {
   if (typeof table === 'string') return [table]
   const read = (symbol: string): string | undefined => Reflect.get(table, Symbol.for(`drizzle:${symbol}`))
-  const [name, schema] = [read('BaseName') as string, read('Schema')]
+  const name = read('BaseName') as string
+  const schema = read('Schema')
   return schema === undefined ? [name] : [name, `${schema}.${name}`]
 }
 

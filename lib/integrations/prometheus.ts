@@ -151,12 +151,15 @@ function metricsOf({ name: mesh }: Mesh): ScrapedMetric[] {
   return [
     ...METRICS.map(metric => ({ ...metric, help: helpOf(metric), samples: samplesFrom(metric) })),
     {
-      ...{ name: 'cachemesh_members_silent', type: 'gauge' },
+      name: 'cachemesh_members_silent',
+      type: 'gauge',
       help: 'Members that did not answer in time. Their metrics are missing here.',
       samples: ({ silent }) => [{ labels: {}, value: silent }]
     },
     {
-      ...{ name: 'cachemesh_info', type: 'gauge', help: 'The release of cachemesh.' },
+      name: 'cachemesh_info',
+      type: 'gauge',
+      help: 'The release of cachemesh.',
       samples: () => [{ labels: { version: versionOfPackage(), mesh }, value: 1 }]
     }
   ]

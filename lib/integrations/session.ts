@@ -111,7 +111,8 @@ export function sessionStore<Base extends EventEmitter>(
       }),
     compareAndSet: (id, generation, session, callback) =>
       answer(callback, async () => {
-        const [text, lifetime] = [JSON.stringify(session), lifetimeOf(session, ttl)]
+        const text = JSON.stringify(session)
+        const lifetime = lifetimeOf(session, ttl)
         // Most saves change only the expiry. A backup may answer this read, whereas `update` waits for the primary.
         const stored = ofGeneration(id, generation, await sessions.get(id))
         // A write would win over an earlier logout in another region, or behind a split. A later expiry does not.
@@ -158,7 +159,8 @@ function noteStored(id: string, session: object): void {
 
 /** A request may complete after a logout. Its save must not bring the session back. */
 function replaceIfThere(sessions: Cache<Json>, id: string, session: StoredSession): Promise<unknown> {
-  const [text, leftMs] = [JSON.stringify(session), leftMsOf(session)]
+  const text = JSON.stringify(session)
+  const leftMs = leftMsOf(session)
   const lifetime = Number.isNaN(leftMs) ? [] : ['PX', Math.max(1, leftMs)]
   return sessions.apply(id, 'SET', text, 'XX', ...lifetime)
 }

@@ -16,13 +16,13 @@ import { Membership } from '../cluster/membership/membership.ts'
 import { Protocol } from '../cluster/membership/protocol.ts'
 import { PARTITIONS } from '../cluster/placement/hash.ts'
 import type { buildTable } from '../cluster/placement/partition-table.ts'
-import { Client } from '../cluster/rpc/client.ts'
+import { RpcClient } from '../cluster/rpc/client.ts'
 import { WIRE_VERSION } from '../cluster/rpc/frame.ts'
 import { Links } from '../cluster/rpc/links.ts'
 import type { MessageOf } from '../cluster/rpc/messages.ts'
 import { Outbox } from '../cluster/rpc/outbox.ts'
 import type { Runtime } from '../cluster/rpc/runtime.ts'
-import { Server } from '../cluster/rpc/server.ts'
+import { RpcServer } from '../cluster/rpc/server.ts'
 import { CacheCatalog } from '../cluster/topology/cache-definition.ts'
 import { CacheVersions } from '../cluster/topology/cache-versions.ts'
 import type { Context } from '../cluster/topology/context.ts'
@@ -73,8 +73,8 @@ export function buildContext(ports: Ports, settings: MeshSettings) {
   const protocol = new Protocol({ self: record, random, stats, minMembers, nowMs: clock.monotonic() })
 
   const outbox = new Outbox({ ...runtime, transport })
-  const client: Client = new Client({ ...runtime, outbox, heardAtMs: peer => links.heardAtMs(peer) })
-  const server = new Server({ ...runtime, outbox })
+  const client: RpcClient = new RpcClient({ ...runtime, outbox, heardAtMs: peer => links.heardAtMs(peer) })
+  const server = new RpcServer({ ...runtime, outbox })
   const hello = (): MessageOf<'hello'> => helloOf(runtime, protocol)
   const otherRegions = [...settings.regions.keys()]
   const links = new Links({ ...runtime, transport, outbox, client, server, hello, otherRegions })
@@ -94,7 +94,18 @@ function buildRuntime(ports: Ports, settings: MeshSettings): Runtime {
   const { name: mesh, region, timeoutMs, tombstoneTtlMs } = settings
   const stats = new Stats()
   return {
-    ...{ mesh, region, timeoutMs, tombstoneTtlMs, clock, random, pubsub, detach, compressor, log, stats, tracing },
+    mesh,
+    region,
+    timeoutMs,
+    tombstoneTtlMs,
+    clock,
+    random,
+    pubsub,
+    detach,
+    compressor,
+    log,
+    stats,
+    tracing,
     self: transport.self,
     instanceId: random.integer(Number.MAX_SAFE_INTEGER),
     meshClock: new MeshClock(clock),
@@ -104,6 +115,7 @@ function buildRuntime(ports: Ports, settings: MeshSettings): Runtime {
 }
 
 function helloOf({ mesh, region }: Runtime, protocol: Protocol): MessageOf<'hello'> {
-  const [placement, record] = [placementHashOf(mesh), { ...protocol.self, firstHand: true }]
+  const placement = placementHashOf(mesh)
+  const record = { ...protocol.self, firstHand: true }
   return { type: 'hello', mesh, partitions: PARTITIONS, placement, record, region }
 }

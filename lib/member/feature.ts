@@ -7,7 +7,7 @@ import type { MemberStats } from '../api/mesh.ts'
 import { assert } from '../base/assert.ts'
 import type { Gauges } from '../base/observe/stats.ts'
 import { type LoadRules, PLAIN_LOADS } from '../cache/loading/load-rules.ts'
-import type { ChangeRules } from '../cache/primary/changes.ts'
+import type { ChangeRules } from '../cache/primary/change-applier.ts'
 import type { View } from '../cluster/membership/view.ts'
 import type { ChangeFeed } from '../store/memory-limit.ts'
 import type { Store } from '../store/store.ts'
@@ -22,11 +22,11 @@ export interface Feature {
   /** Keeps changes in the store until it has passed them on. */
   readonly changeFeed?: ChangeFeed
   /** Takes part in the life of the member. */
-  readonly life?: Life
+  readonly life?: Lifecycle
 }
 
 /** The steps of a member, in their order. Each step runs for one feature after the other. */
-export interface Life {
+export interface Lifecycle {
   /**
    * The member has joined, and takes its partitions after this. The result is its placement id, if it has brought
    * records back.
@@ -38,7 +38,7 @@ export interface Life {
   viewChanged?(view: View): void
   /** Partitions have other primaries, and have begun to move. This member was primary of the `lost` ones. */
   tableChanged?(lost: readonly number[]): void
-  /** False while no member may take another weight (PROTOCOL P5). */
+  /** False while no member may take another weight (replication.md P5). */
   allowsWeight?(): boolean
   gauges?(): Partial<Gauges>
   report?(): Partial<MemberStats>
@@ -65,7 +65,7 @@ export class ExtensionPoints {
   readonly calls: FeatureCalls = { ...NO_CALLS }
   readonly changeRules: ChangeRules[] = []
   readonly loadRules: LoadRules = { ...PLAIN_LOADS }
-  readonly lives: Life[] = []
+  readonly lives: Lifecycle[] = []
 
   register({ calls, changes, loads, changeFeed, life }: Feature, store: Pick<Store, 'retainChangesFor'>): void {
     fill(this.calls, NO_CALLS, calls)

@@ -1,5 +1,5 @@
 /**
- * The steps of a member that leaves, until it has said goodbye (PROTOCOL P5 and P6).
+ * The steps of a member that leaves, until it has said goodbye (replication.md P5 and P6).
  *
  *   copies for the next primaries ─▶ resign ─▶ finish the open calls ─▶ hand the records over ─▶ goodbye
  *
@@ -48,16 +48,16 @@ export function isBusy({ lives }: Modules): boolean {
  * others.
  */
 async function resign(modules: Modules, deadlineMs: number): Promise<Rebalanced> {
-  const { clock, settings, topology, membership, partitions, lives, longCalls, near } = modules
+  const { clock, settings, topology, membership, partitions, lives, callTracker, near } = modules
   const untilMs = clock.monotonic() + deadlineMs
   topology.state = 'leaving'
-  const haveCallsEnded = longCalls.watch()
+  const haveCallsEnded = callTracker.watch()
   for (const life of lives) life.leaving?.(deadlineMs)
   membership.planWeight(0)
   const hasOthers = topology.dataMembers().length > 1
   // Without a weight, this member has no keys to move. It would only wait for the copies of a newcomer.
   if (hasOthers && membership.self.weight > 0) await partitions.prepare(0, untilMs - deadlineMs / 2)
-  // If all members leave, one that waited would become primary of everything (PROTOCOL P5).
+  // If all members leave, one that waited would become primary of everything (replication.md P5).
   const mayGoOn = (): boolean => haveCallsEnded() || (hasOthers && topology.nextTable().ids.length === 0)
   if (!mayGoOn()) await waitUntil(clock, untilMs - deadlineMs / 2, mayGoOn)
   for (const life of lives) life.callsEnded?.()

@@ -67,7 +67,8 @@ export class SplitWarning {
   }
 
   viewChanged(changes: ViewChanges): void {
-    const [departed, lost] = [withKeys(changes.departed), withKeys(changes.lost)]
+    const departed = withKeys(changes.departed)
+    const lost = withKeys(changes.lost)
     if (lost.length > 0) this.#loss ??= this.#begin(departed.length)
     if (this.#loss !== undefined) this.#loss.members -= departed.length - lost.length
     for (const record of lost) this.#loss?.lost.set(record.id, record)

@@ -13,7 +13,7 @@ const PEERS_MAX = 1_024
 
 export function warnOfTimeouts({ client, clock, throttledLog, topology }: Context): void {
   const secondsOf = new LRUCache<PeerId, number[]>({ maxSize: PEERS_MAX, sizeCalculation: () => 1 })
-  client.waitedInVain.on(peer => {
+  client.gaveUpOn.on(peer => {
     const second = Math.floor(clock.monotonic() / 1_000)
     const before = secondsOf.get(peer) ?? []
     if (before.at(-1) === second) return

@@ -1,6 +1,6 @@
 /**
  * The deduplication table: the writes that were made, with their replies. So a write that is sent again is not made again
- * (PROTOCOL Q1).
+ * (requests.md Q1).
  *
  *   known id ─▶ the same reply
  *   past its deadline, or older than the table ─▶ `writeExpired`

@@ -16,7 +16,7 @@ import type { MessageOf } from '../cluster/rpc/messages.ts'
 import type { Context } from '../cluster/topology/context.ts'
 import { bytesOfTombstones } from '../store/range-tombstones.ts'
 import type { Store } from '../store/store.ts'
-import type { FullBackups } from './full-backups.ts'
+import type { BackupPressure } from './backup-pressure.ts'
 import { SentRecords } from './grown-records.ts'
 import type { RateLimiter } from './rate-limiter.ts'
 import type { SentTombstones, TombstonesToSend } from './sent-tombstones.ts'
@@ -40,7 +40,7 @@ const LATE_MS = 250
 
 export interface FollowerStreamDeps extends Pick<Context, 'clock' | 'client' | 'stats'> {
   readonly store: Pick<Store, 'countOf'>
-  readonly fullBackups: FullBackups
+  readonly fullBackups: BackupPressure
   readonly pace: RateLimiter
   readonly sentTombstones: SentTombstones
   /** How long followers that lag behind still have to wait. */

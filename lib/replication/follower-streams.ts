@@ -6,7 +6,7 @@ import { FollowerStream, type FollowerStreamDeps } from './follower-stream.ts'
 import type { Part, Receipt } from './state/entries.ts'
 import { isSameEpoch } from './state/history.ts'
 import type { Partition } from './state/partition.ts'
-import type { Takeovers } from './takeovers.ts'
+import type { TakeoverScheduler } from './takeover-scheduler.ts'
 import type { WriteAcks } from './write-acks.ts'
 
 /** Copies of whole partitions wait this long after a new placement table, unless a caller needs them. */
@@ -19,7 +19,7 @@ const FULL_RETRY_MS = 60_000
 export interface FollowerStreamsDeps
   extends Omit<FollowerStreamDeps, 'restMs' | 'isNextPrimary' | 'isAwaited' | 'onEpoch' | 'onReceipt'>,
     Pick<Context, 'links' | 'topology'> {
-  readonly takeovers: Pick<Takeovers, 'heardEpoch' | 'contested'>
+  readonly takeovers: Pick<TakeoverScheduler, 'heardEpoch' | 'contested'>
   readonly acks: Pick<WriteAcks, 'isAwaited'>
   readonly partitionAt: (number: number) => Partition
 }

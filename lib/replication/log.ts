@@ -2,7 +2,7 @@
  * The log of each partition: the records in the store, and the ids of their writes.
  *
  * As a follower, this member stores entries as the primary has them. As the primary, it merges the entries of others:
- * `state/verdict.ts` decides, and the cache may combine two values that were written apart (PROTOCOL P8).
+ * `state/merge-decision.ts` decides, and the cache may combine two values that were written apart (replication.md P8).
  */
 
 import { disregard } from '../base/async.ts'
@@ -25,15 +25,15 @@ import {
   type Entry,
   type EntryPage,
   type EvictedRecord,
-  type Lack,
   type Log,
+  type LogGap,
   type LostRecord,
   type MergeTerms,
   type OtherRecords,
   type PageOptions
 } from './state/entries.ts'
+import { decideMerge } from './state/merge-decision.ts'
 import { mayBePurged } from './state/purge-marks.ts'
-import { verdictOf } from './state/verdict.ts'
 
 /** A copy from another region is written with a TTL, so it may expire a little later than its original. */
 export const SAME_END_MS = 100
@@ -62,7 +62,7 @@ export class StoreLog implements Log {
     this.#deps = deps
   }
 
-  read(partition: number, { after, below }: Lack, { rank, from, bytesMax, copy }: PageOptions): EntryPage {
+  read(partition: number, { after, below }: LogGap, { rank, from, bytesMax, copy }: PageOptions): EntryPage {
     const { store, dedupTable } = this.#deps
     const { changes, isComplete } = store.changesIn({ partition, rank, after, below, from, copy }, bytesMax)
     const entries: Entry[] = []
@@ -88,7 +88,7 @@ export class StoreLog implements Log {
     const { record } = entry
     const { namespace, key, stamp } = record
     if (store.stampOf(namespace, key) > stamp) return false
-    // Such a record would count as a purge at once. The merge would then drop the changes of this member (PROTOCOL P7).
+    // Such a record would count as a purge at once. The merge would then drop the changes of this member (replication.md P7).
     const hasExpired = hidesOlder(record) && record.expiresAtMs <= meshClock.now()
     if (hasExpired || store.tombstoneOver(record, stamp) !== undefined) return false
     // The other log may have lacked the record that this one replaces.
@@ -153,7 +153,7 @@ export class StoreLog implements Log {
     const { namespace, key } = other.record
     const record = store.record(namespace, key)
     const own = record && { record, position: store.positionOf(namespace, key) }
-    const verdict = verdictOf(own, other, terms, terms.held?.has(digestOf(other.record)))
+    const verdict = decideMerge(own, other, terms, terms.held?.has(digestOf(other.record)))
     if (verdict === 'keep') {
       if (own !== undefined) return this.#keepOver(own.record, other)
       stats.recordsOutdatedTotal++
@@ -206,7 +206,7 @@ export class StoreLog implements Log {
     const { store, dedupTable, meshClock, onMerged, onReplaced } = this.#deps
     const nowMs = meshClock.now()
     const position = store.lastPosition(partition) + 1
-    // Other members must not keep an older record if this one has already expired (PROTOCOL T1). A cleared one counts
+    // Other members must not keep an older record if this one has already expired (deletes.md T1). A cleared one counts
     // as purged (P7).
     const isOver = record.expiresAtMs <= nowMs && store.tombstoneOver(record, record.stamp) === undefined
     const neededMs = Math.max(own?.expiresAtMs ?? 0, nowMs + NOTICE_MS)

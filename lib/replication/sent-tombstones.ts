@@ -1,6 +1,6 @@
 /**
  * The range and tag tombstones that each peer has received. A cache may have thousands, so each peer gets each one only
- * once per link (PROTOCOL T5).
+ * once per link (deletes.md T5).
  *
  * Tombstones in a request count as received when the peer has answered. After a lost link it gets all of them again,
  * because it may be another process.

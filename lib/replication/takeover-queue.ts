@@ -1,5 +1,5 @@
 /**
- * Spreads a large takeover over several turns (PROTOCOL P3).
+ * Spreads a large takeover over several turns (replication.md P3).
  *
  * A new primary asks each other member about each of its partitions, and decides when the last answer comes. For the 1,365
  * partitions of a third member, that would be one long turn, and the reads of all of them would wait for its end. So the
@@ -45,7 +45,8 @@ export class TakeoverQueue {
 
   /** The partitions that this member will have after all joins are `kept`. The others wait, unless all fit into a slice. */
   add(kept: readonly number[], passing: readonly number[], take: Take): void {
-    const [all, size] = [kept.concat(passing), this.#sliceSize()]
+    const all = kept.concat(passing)
+    const size = this.#sliceSize()
     const count = all.length <= size ? size : Math.min(kept.length, size)
     for (const partition of all.slice(count)) this.#waiting.set(partition, take)
     const first = all.slice(0, count)

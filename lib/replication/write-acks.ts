@@ -1,5 +1,5 @@
 /**
- * Writes that wait until enough followers have them (PROTOCOL P4).
+ * Writes that wait until enough followers have them (replication.md P4).
  *
  *   write ─▶ the first k followers hold its position ─▶ done
  *               ├─ deadline, or too little capacity ─▶ failed, with the number of followers that have it
@@ -12,7 +12,7 @@ import { BusyMap } from '../base/busy-map.ts'
 import type { Stats } from '../base/observe/stats.ts'
 import type { Clock } from '../base/ports/runtime.ts'
 import type { PeerId } from '../base/ports/transport.ts'
-import type { Client } from '../cluster/rpc/client.ts'
+import type { RpcClient } from '../cluster/rpc/client.ts'
 import { Deadlines, Wait } from '../cluster/rpc/deadlines.ts'
 import { ACKS_ALL } from '../cluster/rpc/fields.ts'
 import type { Topology } from '../cluster/topology/topology.ts'
@@ -67,7 +67,7 @@ interface Kind extends Pick<WaitingWrite, 'backups' | 'backupAcks'> {
 export interface WriteAcksDeps {
   readonly topology: Pick<Topology, 'replicasOf' | 'isSuspect' | 'hearsEnough'>
   readonly clock: Clock
-  readonly client: Pick<Client, 'unanswered'>
+  readonly client: Pick<RpcClient, 'unanswered'>
   readonly stats: Stats
 }
 

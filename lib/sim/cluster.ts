@@ -358,7 +358,8 @@ export class Cluster {
    * console.log(t.canReach(0, 1)) // false
    */
   canReach(one: number, other: number): boolean {
-    const [a, b] = [this.#node(one), this.#node(other)]
+    const a = this.#node(one)
+    const b = this.#node(other)
     const isCut = this.network.isCut(a.mesh.id, b.mesh.id) || this.network.isCut(b.mesh.id, a.mesh.id)
     return !isCut && [a, b].every(({ process }) => process.alive && !process.paused)
   }

@@ -365,7 +365,8 @@ export class Network {
 
   /** Only running members pass gossip on, over their direct links. The search goes backwards, and mostly takes one step. */
   #hasPath(sender: PeerId, peer: PeerId): boolean {
-    const [from, to] = [this.#transports.get(sender), this.#transports.get(peer)]
+    const from = this.#transports.get(sender)
+    const to = this.#transports.get(peer)
     // A test may publish or listen without a member.
     if (from === undefined || to === undefined) return true
     const isHop = (a: SimTransport, b: SimTransport): boolean =>
@@ -383,7 +384,8 @@ export class Network {
   #gossip(sender: PeerId, peer: PeerId, process: Process, bytes: number, arrive: () => void): void {
     const delayMs = this.delayMs() * 3
     const from = this.#transports.get(sender)
-    const [link, to] = [from?.linkTo(peer), from?.directPeer(peer)]
+    const link = from?.linkTo(peer)
+    const to = from?.directPeer(peer)
     if (from === undefined || link === undefined || to === undefined)
       return void this.world.after(delayMs, process, arrive)
     const state = link.end(from).lanes.gossip

@@ -329,7 +329,10 @@ function isBefore(a: ScheduledEvent, b: ScheduledEvent): boolean {
 export function seededRandom(seed: string | number): Random {
   const first = hash64(`${seed}/1`, RANDOM_SALT)
   const second = hash64(`${seed}/2`, RANDOM_SALT)
-  let [a, b, c, count] = [first.low | 0, first.high | 0, second.low | 0, 1]
+  let a = first.low | 0
+  let b = first.high | 0
+  let c = second.low | 0
+  let count = 1
 
   const next = (): number => {
     const sum = (((a + b) | 0) + count) | 0

@@ -90,7 +90,8 @@ export function arePlain({ revalidateMs, staleMs, ahead, tags }: LifetimeTerms):
 export function expiryWithTtl(value: Expiring, nowMs: number, ttlMs: number, ofCache = PLAIN_TERMS): Expiry {
   const { freshUntilMs, revalidateUntilMs, tags } = value.lifetime ?? plainLifetime(value.expiresAtMs)
   if (freshUntilMs === Number.POSITIVE_INFINITY) return expiryFrom(nowMs, ttlMs, { ...ofCache, tags })
-  const [revalidateMs, staleMs] = [revalidateUntilMs - freshUntilMs, value.expiresAtMs - freshUntilMs]
+  const revalidateMs = revalidateUntilMs - freshUntilMs
+  const staleMs = value.expiresAtMs - freshUntilMs
   return expiryFrom(nowMs, ttlMs, { revalidateMs, staleMs, ahead: ofCache.ahead, tags })
 }
 

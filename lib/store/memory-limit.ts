@@ -9,7 +9,7 @@
  * 3. The other own values go when there are no copies left.
  * 4. Own tombstones go last.
  *
- * Own values also go if their backup is full (`replication/full-backups.ts`).
+ * Own values also go if their backup is full (`replication/backup-pressure.ts`).
  *
  * A record whose role has changed is not evicted by its old order. It moves to its new one, and then the next step decides
  * anew.
@@ -379,7 +379,8 @@ export class Evictor {
 
   #addPending(usage: CacheUsage, id: number): void {
     const { records } = this.#index
-    const [partition, stamp] = [records.partitionOf(id), records.stampOf(id)]
+    const partition = records.partitionOf(id)
+    const stamp = records.stampOf(id)
     this.#pending.push({
       namespace: usage.name,
       key: records.key(id),
@@ -391,7 +392,7 @@ export class Evictor {
 
   /** A negative record is no value, so it causes no event. */
   #emitEvict(usage: CacheUsage, id: number, reason: 'size' | 'ttl'): void {
-    if (this.#cacheEvents?.isHeard.evict !== true) return
+    if (this.#cacheEvents?.hasSubscribers.evict !== true) return
     const { records } = this.#index
     if (this.#index.isCopy(records.partitionOf(id)) || records.rows.hasFlag(id, FLAG.negative)) return
     this.#cacheEvents.tell('evict', usage.name, { key: records.key(id), reason })

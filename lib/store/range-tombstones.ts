@@ -254,7 +254,8 @@ export class RangeTombstones {
     const { namespace, text, stamp, atMs } = tombstone
     const group = this.#groups[scope].get(namespace) ?? emptyGroup(this.#sums[scope])
     const { byText } = group
-    const [known, whole] = [byText.get(text), byText.get(ALL)]
+    const known = byText.get(text)
+    const whole = byText.get(ALL)
     if ([known, whole].some(one => one !== undefined && covers(one, tombstone))) return []
     const later = known !== undefined && known.stamp > stamp ? known : tombstone
     const merged = { ...later, atMs: Math.max(atMs, known?.atMs ?? atMs) }

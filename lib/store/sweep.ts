@@ -16,7 +16,7 @@
  * - and if a tombstone could expire before its records are removed. A newcomer would get these records, but refuse the tombstone.
  *
  * Another member may have an older value of the key, without the tag. So a value that a tag removes leaves a tombstone
- * (PROTOCOL T1). Any other covered record counts as purged (P7).
+ * (deletes.md T1). Any other covered record counts as purged (P7).
  */
 import { type Evictor, VOID_STAMP } from './memory-limit.ts'
 import type { RangeTombstone, RangeTombstones } from './range-tombstones.ts'
@@ -112,7 +112,8 @@ export class Sweep {
 
   #drop(id: number, range: RangeTombstone): number {
     const { records } = this.#index
-    const [partition, position] = [records.partitionOf(id), records.rows.positionOf(id)]
+    const partition = records.partitionOf(id)
+    const position = records.rows.positionOf(id)
     const isLate = !this.isCovered(id, this.#index.nowMs)
     const usage = this.#index.usageOf(id)
     const purge = { namespace: usage.name, stamp: records.stampOf(id), backups: records.backupsOf(id) }
@@ -136,7 +137,9 @@ export class Sweep {
     const { records, nowMs } = this.#index
     const { rows } = records
     if (rows.end === 0) this.#lapsLeft = 0
-    let [expired, covered, reordered] = [0, 0, 0]
+    let expired = 0
+    let covered = 0
+    let reordered = 0
     const count = Math.min(countMax, rows.end)
     for (let left = count; left > 0; left--) {
       if (++this.#row >= rows.end) {

@@ -3,7 +3,7 @@
  *
  * A version is one number, the stamp: milliseconds since 2020 times 4096, plus a counter. So it sorts like a time, and
  * two stamps of one member are never equal. Those of two members can only be equal for one key if a split lets both of
- * them write it in the same 1/4096 ms. Then the next primary keeps one of the two records for all (`replication/state/verdict.ts`).
+ * them write it in the same 1/4096 ms. Then the next primary keeps one of the two records for all (`replication/state/merge-decision.ts`).
  *
  * The mesh clock of a member is its monotonic clock plus an offset. Every frame carries the sender's clock, and a
  * higher clock raises the receiver's. So the clock is never below a version that this member has made or received. Wall

@@ -88,7 +88,7 @@ async function fillCarts(member: MemberProcess): Promise<void> {
   await member.ask('waitForBackups')
 }
 
-/** On a busy machine, a caller may wait for the mesh in vain. Its process then loads the key itself (PROTOCOL Q4). */
+/** On a busy machine, a caller may wait for the mesh in vain. Its process then loads the key itself (requests.md Q4). */
 async function loadsWithoutMesh(members: readonly MemberProcess[]): Promise<number> {
   const stats = await Promise.all(members.map(member => member.ask('stats')))
   return stats.reduce((sum, { loadsUnstoredTotal }) => sum + loadsUnstoredTotal, 0)

@@ -74,7 +74,7 @@ describe('a shop whose prices are in PostgreSQL', () => {
     const products = mesh.cache('products', { ttl: '1h', load })
     const following = await followPostgres(mesh, { connect: () => connect(shop.server.url), tables: { products } })
     const change = (id: number) => `UPDATE products SET price = -${id} WHERE id = ${id}`
-    const isHeard = (id: number) =>
+    const hasSubscribers = (id: number) =>
       until(`the change of row ${id} is heard`, async () => (await products.get(`${id}`)) === -id)
     const early = new pg.Client(shop.server.url)
     await early.connect()
@@ -84,11 +84,11 @@ describe('a shop whose prices are in PostgreSQL', () => {
     await early.query(change(1))
     expect(await products.getMany(['1', '2'])).toEqual([0, 0])
     await shop.query(change(2))
-    await isHeard(2)
+    await hasSubscribers(2)
     expect(await products.get('1')).toBe(0)
     await early.query('COMMIT')
     await early.end()
-    await isHeard(1)
+    await hasSubscribers(1)
     await following.stop()
     await mesh.leave()
   })

@@ -105,7 +105,7 @@ async function startOrigin() {
       expect([addresses.length, new Set(addresses).size]).toEqual([WORKERS, WORKERS])
       expect(reports.map(report => report.members)).toEqual(Array(WORKERS).fill(WORKERS))
       expect(reports.map(report => report.values)).toEqual(Array(WORKERS).fill(['loaded /load/lamp']))
-      // On a busy machine, a worker may wait for the mesh in vain. It then loads the key itself (PROTOCOL Q4).
+      // On a busy machine, a worker may wait for the mesh in vain. It then loads the key itself (requests.md Q4).
       const withoutMesh = reports.reduce((sum, report) => sum + report.loadsWithoutMesh, 0)
       expect(loads - withoutMesh).toBeLessThanOrEqual(1)
     },

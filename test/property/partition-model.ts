@@ -6,14 +6,14 @@
  */
 
 import type { LoggedWrite } from '../../lib/cluster/rpc/partition-messages.ts'
-import { risersIn } from '../../lib/replication/planned-changes.ts'
+import { risersIn } from '../../lib/replication/rebalancer.ts'
 import {
   EMPTY_LOG,
   type Entry,
   type EntryPage,
   type EvictedRecord,
-  type Lack,
   type Log,
+  type LogGap,
   type LogPage,
   type LogState,
   type LostRecord,
@@ -24,9 +24,9 @@ import {
 } from '../../lib/replication/state/entries.ts'
 import type { Ranked } from '../../lib/replication/state/followers.ts'
 import type { Epoch } from '../../lib/replication/state/history.ts'
+import { decideMerge } from '../../lib/replication/state/merge-decision.ts'
 import { Partition } from '../../lib/replication/state/partition.ts'
 import { mayBePurged } from '../../lib/replication/state/purge-marks.ts'
-import { verdictOf } from '../../lib/replication/state/verdict.ts'
 import type { StoredRecord } from '../../lib/store/record.ts'
 import { Dice } from './fuzz/dice.ts'
 
@@ -61,8 +61,8 @@ type Message =
   | { readonly type: 'ask'; readonly epoch: Epoch }
   | { readonly type: 'state'; readonly epoch: Epoch; readonly state: LogState }
   | { readonly type: 'refused'; readonly epoch: Epoch }
-  | { readonly type: 'fetch'; readonly epoch: Epoch; readonly lack: Lack; readonly from: number }
-  | { readonly type: 'fetched'; readonly epoch: Epoch; readonly lack: Lack; readonly page: LogPage }
+  | { readonly type: 'fetch'; readonly epoch: Epoch; readonly lack: LogGap; readonly from: number }
+  | { readonly type: 'fetched'; readonly epoch: Epoch; readonly lack: LogGap; readonly page: LogPage }
   | { readonly type: 'part'; readonly part: Part }
   | { readonly type: 'receipt'; readonly part: Part; readonly receipt: Receipt }
 
@@ -114,7 +114,7 @@ export class ModelLog implements Log {
     this.#last = Math.max(this.#last, position)
   }
 
-  read(_: number, lack: Lack, { rank, from, bytesMax }: { rank: number; from: number; bytesMax: number }): EntryPage {
+  read(_: number, lack: LogGap, { rank, from, bytesMax }: { rank: number; from: number; bytesMax: number }): EntryPage {
     const isLacking = ({ position, record: { backups } }: Entry): boolean =>
       position > from && backups >= rank && (position > lack.after || backups < lack.below)
     const lacking = [...this.records.values()].filter(isLacking).sort((a, b) => a.position - b.position)
@@ -165,7 +165,7 @@ export class ModelLog implements Log {
   merge(_: number, other: Entry, terms: MergeTerms): StoredRecord | undefined {
     const { key } = other.record
     const own = this.records.get(key)
-    const verdict = verdictOf(own, other, terms, terms.held?.has(digestOf(other)))
+    const verdict = decideMerge(own, other, terms, terms.held?.has(digestOf(other)))
     if (verdict === 'keep') return undefined
     if (verdict === 'renew' && own !== undefined) return this.put(own.record, own.writes)
     if (verdict === 'take' || own === undefined) {

@@ -2,7 +2,7 @@
 import { describe, expect, it } from 'vitest'
 import { EMPTY_LOG } from '../../lib/replication/state/entries.ts'
 import { Followers } from '../../lib/replication/state/followers.ts'
-import { OtherLogs } from '../../lib/replication/state/other-logs.ts'
+import { LogRecovery } from '../../lib/replication/state/log-recovery.ts'
 import { Partition } from '../../lib/replication/state/partition.ts'
 import { plant } from '../support/plant.ts'
 import { Failure, type Mode, ModelLog, World } from './partition-model.ts'
@@ -67,7 +67,7 @@ it.each(Object.entries(FOUND))('history %s does not show again that %s', seed =>
 
 const prototype = Partition.prototype
 const { followed } = prototype
-const { answered } = OtherLogs.prototype
+const { answered } = LogRecovery.prototype
 const { partFor, received } = Followers.prototype
 
 /** Each one breaks a rule of the state machine. */
@@ -93,7 +93,7 @@ const PLANTED: Readonly<Record<string, readonly [string, () => void]>> = {
   'a new primary that does not merge the logs of others': [
     'splits with a merge function',
     () =>
-      plant(OtherLogs.prototype, 'answered', function (this: OtherLogs<Partition>, id) {
+      plant(LogRecovery.prototype, 'answered', function (this: LogRecovery<Partition>, id) {
         answered.call(this, id, EMPTY_LOG)
       })
   ],

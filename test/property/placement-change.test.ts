@@ -1,4 +1,4 @@
-/** When members join or depart, only the necessary partitions move (PROTOCOL S1). */
+/** When members join or depart, only the necessary partitions move (placement.md S1). */
 import fc from 'fast-check'
 import { expect, it } from 'vitest'
 import type { Salt } from '../../lib/cluster/placement/hash.ts'

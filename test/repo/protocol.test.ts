@@ -7,7 +7,7 @@ const ROOT = resolve(import.meta.dirname, '../..')
 const INTERNALS = join(ROOT, 'lib/docs/internals')
 
 /** One id or more, also where a comment goes on in the next line. */
-const CITATION = /\bPROTOCOL(?:'s)?[\s*/]+([A-Z]\d+\b(?:(?:,|[\s*/]+and\b)[\s*/]+[A-Z]\d+\b)*)/g
+const CITATION = /\.md[\s*/]+([A-Z]\d+\b(?:(?:,|[\s*/]+and\b)[\s*/]+[A-Z]\d+\b)*)/g
 
 const pages = readdirSync(INTERNALS).map(name => ({ name, text: readFileSync(join(INTERNALS, name), 'utf8') }))
 const chapters = pages.filter(({ text }) => rulesIn(text).length > 0)
@@ -37,7 +37,7 @@ it('refers to no rule that does not exist', () => {
 })
 
 it('finds every id of a citation', () => {
-  expect(idsIn("PROTOCOL's Q1, Q2 and T3; PROTOCOL\n * N2), LINK_PROTOCOL F1")).toEqual(['Q1', 'Q2', 'T3', 'N2'])
+  expect(idsIn('requests.md Q1, Q2 and T3; near-cache.md\n * N2), md F1')).toEqual(['Q1', 'Q2', 'T3', 'N2'])
 })
 
 function rulesIn(page: string): string[] {

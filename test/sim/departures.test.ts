@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
 import { NO_BYTES } from '../../lib/base/bytes.ts'
-import { Broadcast } from '../../lib/cache/client/broadcast.ts'
+import { ScatterGather } from '../../lib/cache/client/scatter-gather.ts'
 import { Topology } from '../../lib/cluster/topology/topology.ts'
 import { SentRecords } from '../../lib/replication/grown-records.ts'
 import { plant } from '../support/plant.ts'
@@ -15,8 +15,8 @@ withSeeds('no call fails while members depart', { from: 3, count: 6 }, async see
 it('random departures find a list of keys that gives up before a lost machine is found', {
   tags: ['long']
 }, async () => {
-  const { pages } = Broadcast.prototype
-  plant(Broadcast.prototype, 'pages', function (this: Broadcast, definition, prefix, _timeoutMs, signal) {
+  const { pages } = ScatterGather.prototype
+  plant(ScatterGather.prototype, 'pages', function (this: ScatterGather, definition, prefix, _timeoutMs, signal) {
     return pages.call(this, definition, prefix, 2_000, signal)
   })
   const knobs = { departure: 'powerLoss', deploy: 'none', hasRegion: false } as const

@@ -35,7 +35,7 @@ const REGION_WATCH_MS = 4_000
 const REGION_LAG_MS_MAX = 2_000
 
 export interface DepartureKnobs {
-  /** With two data members, calls may fail: one stalls or its clock jumps, and then it loses the other (PROTOCOL Q8). */
+  /** With two data members, calls may fail: one stalls or its clock jumps, and then it loses the other (requests.md Q8). */
   readonly members: number
   readonly departure: 'crash' | 'powerLoss' | 'hang' | 'leave'
   /** A new process takes its place at once. */

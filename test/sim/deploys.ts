@@ -206,7 +206,7 @@ class DeployHistory implements History {
       await this.#call(40)
       if (this.#random.float() < 0.5) this.#release = this.#nextRelease()
     } else {
-      // Without files it serves at once. The others then skip the rest of the records that no peer persists (PROTOCOL D2).
+      // Without files it serves at once. The others then skip the rest of the records that no peer persists (persistence.md D2).
       const skipped = this.#past
         .map(({ version }) => version)
         .filter(version => version !== this.#release.version || !this.#release.persist)
@@ -299,7 +299,7 @@ class DeployHistory implements History {
     return this.#meshOf(member).cache('bulk').set(this.#pick(BULK_KEYS), value)
   }
 
-  /** Makes a change, and notes what each version must have after it (PROTOCOL T8). */
+  /** Makes a change, and notes what each version must have after it (deletes.md T8). */
   #change(row: Row, member: number): Promise<unknown> {
     const { version, backups } = this.#releases[member] as Release
     const cache = this.#cacheOf(member)

@@ -1,6 +1,6 @@
 /** @module-tag long */
 import { expect, it } from 'vitest'
-import { FullBackups } from '../../lib/replication/full-backups.ts'
+import { BackupPressure } from '../../lib/replication/backup-pressure.ts'
 import { plant } from '../support/plant.ts'
 import { withSeeds } from '../support/seeds.ts'
 import { runFull } from './full.ts'
@@ -13,6 +13,6 @@ withSeeds('a full cache costs a small one neither values nor backups', { from: 1
 it('full histories find a primary that ignores a full backup', async () => {
   const knobs = { members: 3, hosts: 2, bulkBackups: 1, bulkBytes: 4_000, events: ['restartAll'] } as const
   expect((await runFull(1, { knobs })).violation).toBeUndefined()
-  plant(FullBackups.prototype, 'makeRoom', () => {})
+  plant(BackupPressure.prototype, 'makeRoom', () => {})
   await expectFoundIn(seed => runFull(seed, { knobs }), /all backups exist/)
 })

@@ -1,5 +1,5 @@
 /**
- * Short histories that provoke stale reads (PROTOCOL N1 to N4). `lease-calls.ts` makes the calls, and
+ * Short histories that provoke stale reads (near-cache.md N1 to N4). `lease-calls.ts` makes the calls, and
  * `checkers/fresh-reads.ts` judges each read. A history has at most one fault:
  *
  * - None. No read is stale, no call fails, no write waits for a lease, and near copies answer many reads.

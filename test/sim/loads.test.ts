@@ -3,11 +3,11 @@
  * judged by the same checkers.
  */
 import { describe, it } from 'vitest'
-import { Reads } from '../../lib/cache/client/reads.ts'
+import { ReadCoalescer } from '../../lib/cache/client/read-coalescer.ts'
 import { LoadBackoffs } from '../../lib/cache/loading/back-off.ts'
-import { Loads } from '../../lib/cache/loading/loads.ts'
+import { LoadCoordinator } from '../../lib/cache/loading/load-coordinator.ts'
 import { Primary } from '../../lib/cache/primary/primary.ts'
-import { Client } from '../../lib/cluster/rpc/client.ts'
+import { RpcClient } from '../../lib/cluster/rpc/client.ts'
 import type { Reply } from '../../lib/cluster/rpc/messages.ts'
 import { plant } from '../support/plant.ts'
 import { expectFound } from './planted.ts'
@@ -18,7 +18,7 @@ const FAILING_ORIGIN = { failingOrigin: true, downOrigin: true, deletes: true, c
 
 describe('the checkers find', { tags: ['long'] }, () => {
   it('a primary that is not told when a caller gives up', async () => {
-    plant(Client.prototype, 'cancel', () => {})
+    plant(RpcClient.prototype, 'cancel', () => {})
     await expectFound(/^aborted when the last has gone/, IMPATIENT_CALLERS)
   })
 
@@ -60,7 +60,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
   })
 
   it('a lease that outlives its holder', async () => {
-    plant(Loads.prototype, 'linkDown', () => {})
+    plant(LoadCoordinator.prototype, 'linkDown', () => {})
     await expectFound(/^(reads end in time|everything settles)/, {
       crash: true,
       callerLoads: true,
@@ -71,9 +71,9 @@ describe('the checkers find', { tags: ['long'] }, () => {
   })
 
   it('an error object that two callers share', async () => {
-    const { read } = Reads.prototype
+    const { read } = ReadCoalescer.prototype
     const errors = new Map<string, unknown>()
-    plant(Reads.prototype, 'read', async function (this: Reads, ...request) {
+    plant(ReadCoalescer.prototype, 'read', async function (this: ReadCoalescer, ...request) {
       try {
         return await read.apply(this, request)
       } catch (error) {

@@ -1,5 +1,5 @@
 /**
- * Again and again, all links carry less than the members want to send (PROTOCOL Q9). So frames come seconds late, and a
+ * Again and again, all links carry less than the members want to send (requests.md Q9). So frames come seconds late, and a
  * small one may overtake a large one by as much. Other faults begin and end meanwhile.
  */
 import type { Random } from '../../lib/base/ports/runtime.ts'

@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest'
-import { Takeovers } from '../../lib/replication/takeovers.ts'
+import { TakeoverScheduler } from '../../lib/replication/takeover-scheduler.ts'
 import { plant } from '../support/plant.ts'
 import { runOverlaps } from './overlaps.ts'
 import { expectFoundIn } from './planted.ts'
@@ -9,7 +9,7 @@ it('deploys in a shared folder lose no value, and bring no old one back', async 
 })
 
 it('overlapping deploys find a successor that trusts its orphaned files', { tags: ['long'] }, async () => {
-  plant(Takeovers.prototype, 'mayHaveLed', () => false)
+  plant(TakeoverScheduler.prototype, 'mayHaveLed', () => false)
   const knobs = { generations: 2, sizes: [1, 2], ends: ['during', 'after'], blockMsMax: 1_500, oldFiles: true } as const
   await expectFoundIn(seed => runOverlaps(seed, { knobs }), /no old value comes back/)
 })

@@ -1,6 +1,6 @@
 /**
  * Random histories of one host whose processes share the folder of `persist`. One generation of processes replaces the
- * other. If they overlap, the new ones miss the files of the old ones, and take orphaned files or none (PROTOCOL D3, D5).
+ * other. If they overlap, the new ones miss the files of the old ones, and take orphaned files or none (persistence.md D3, D5).
  *
  * Each generation overwrites, deletes or clears all values of the one before. No read may return one of these, not even
  * during a start. When a generation has started, it must have all values of the one before.

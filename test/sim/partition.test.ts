@@ -4,7 +4,7 @@
 import { describe, it } from 'vitest'
 import { StoreLog } from '../../lib/replication/log.ts'
 import { EMPTY_LOG } from '../../lib/replication/state/entries.ts'
-import { OtherLogs } from '../../lib/replication/state/other-logs.ts'
+import { LogRecovery } from '../../lib/replication/state/log-recovery.ts'
 import { Partition } from '../../lib/replication/state/partition.ts'
 import { WriteAcks } from '../../lib/replication/write-acks.ts'
 import type { StoredRecord } from '../../lib/store/record.ts'
@@ -45,8 +45,8 @@ describe('the checkers find', { tags: ['long'] }, () => {
   })
 
   it('a new primary that does not fetch what others have', async () => {
-    const { answered } = OtherLogs.prototype
-    plant(OtherLogs.prototype, 'answered', function (this: OtherLogs<Partition>, id) {
+    const { answered } = LogRecovery.prototype
+    plant(LogRecovery.prototype, 'answered', function (this: LogRecovery<Partition>, id) {
       answered.call(this, id, EMPTY_LOG)
     })
     await expectFound(/^(joins and leaves lose nothing|replicas converge|only replicas hold)/, {

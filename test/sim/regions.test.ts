@@ -2,7 +2,7 @@ import { describe, expect, it } from 'vitest'
 import { Primary } from '../../lib/cache/primary/primary.ts'
 import { ForeignChanges } from '../../lib/features/regions/foreign-changes.ts'
 import { RegionFollower } from '../../lib/features/regions/region-follower.ts'
-import { Partitions } from '../../lib/replication/partitions.ts'
+import { Replicator } from '../../lib/replication/replicator.ts'
 import { Evictor } from '../../lib/store/memory-limit.ts'
 import { plant } from '../support/plant.ts'
 import { withSeeds } from '../support/seeds.ts'
@@ -64,7 +64,7 @@ describe('random histories of regions find', { tags: ['long'] }, () => {
   })
 
   it('a value that another region has written in place of one that it did not know', async () => {
-    plant(Partitions.prototype, 'mergeValues', () => false)
+    plant(Replicator.prototype, 'mergeValues', () => false)
     await expectFound(/merged carts keep all items/)
   })
 

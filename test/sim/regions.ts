@@ -346,7 +346,7 @@ class RegionHistory implements History {
       for (let note = 0; note < this.#notes; note++)
         if ((await this.#t.until(this.#notesAt(index).get(`${note}`))) === undefined)
           throw new Error(`a region has all copies again: member ${index} lacks note ${note} in round ${round}`)
-    // A change may be told twice (PROTOCOL R2), and not again and again.
+    // A change may be told twice (regions.md R2), and not again and again.
     if ((await this.#sentWhileIdle()) > 0 && (await this.#sentWhileIdle()) > 0)
       throw new Error('no change goes in circles: some were sent again and again in an idle time')
     await this.#drafts.judge()

@@ -11,7 +11,7 @@
  * fit into one. The mesh has capacity at each moment, so none of them may be lost.
  *
  * Some histories begin with old files. Their member is away while a cache is emptied, the tombstones expire, and a deploy
- * replaces all others. None of these values may come back (PROTOCOL P7).
+ * replaces all others. None of these values may come back (replication.md P7).
  */
 import type { Cache } from '../../lib/api/cache.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'

@@ -368,7 +368,7 @@ class Simulation {
   #checkMemory(): void {
     for (let member = 0; member < this.#knobs.members; member++) {
       const { store, topology } = this.#cluster.partsOf(member)
-      // A member that reads its files may take an eighth more (PROTOCOL D1).
+      // A member that reads its files may take an eighth more (persistence.md D1).
       const bytesMax = this.#memoryBytes * (this.#knobs.files && topology.state === 'joining' ? 9 / 8 : 1)
       if (store.bytes > bytesMax) this.#tellCheckers(checker => checker.memoryExceeded?.(member, store.bytes, bytesMax))
     }

@@ -4,13 +4,13 @@
  */
 import { describe, it } from 'vitest'
 import { MeshError } from '../../lib/base/errors.ts'
-import { SessionVersions } from '../../lib/cache/client/read-request.ts'
-import { Reads } from '../../lib/cache/client/reads.ts'
-import { BackupReads } from '../../lib/cache/primary/backup-reads.ts'
+import { ReadCoalescer } from '../../lib/cache/client/read-coalescer.ts'
+import { MonotonicReads } from '../../lib/cache/client/read-request.ts'
+import { BackupReadHandler } from '../../lib/cache/primary/backup-read-handler.ts'
 import { DerivedValues } from '../../lib/cache/primary/derived-values.ts'
 import { WriteHandler } from '../../lib/cache/primary/write-handler.ts'
 import { Topology } from '../../lib/cluster/topology/topology.ts'
-import { Partitions } from '../../lib/replication/partitions.ts'
+import { Replicator } from '../../lib/replication/replicator.ts'
 import { Store } from '../../lib/store/store.ts'
 import { plant } from '../support/plant.ts'
 import { expectFound } from './planted.ts'
@@ -26,9 +26,9 @@ function isInSoftClear(): boolean {
 
 describe('the checkers find', { tags: ['long'] }, () => {
   it('a read that sometimes fails and does not load', async () => {
-    const { read } = Reads.prototype
+    const { read } = ReadCoalescer.prototype
     let reads = 0
-    plant(Reads.prototype, 'read', function (this: Reads, ...request) {
+    plant(ReadCoalescer.prototype, 'read', function (this: ReadCoalescer, ...request) {
       if (++reads % 20 === 0) return Promise.reject(new MeshError('ERR_MESH_UNAVAILABLE', 'planted'))
       return read.apply(this, request)
     })
@@ -50,7 +50,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
   })
 
   it('a new primary that treats the records it still lacks as absent', async () => {
-    plant(Partitions.prototype, 'isSyncing', () => false)
+    plant(Replicator.prototype, 'isSyncing', () => false)
     await expectFound(/^(nothing unseen is replaced|acked writes survive|versions rise)/, {
       ...SHOP,
       pause: true,
@@ -74,25 +74,25 @@ describe('the checkers find', { tags: ['long'] }, () => {
 
   it('a touch or a soft delete that does not wait for newer records', async () => {
     const { handle } = WriteHandler.prototype
-    const { isSyncing, whenReady } = Partitions.prototype
+    const { isSyncing, whenReady } = Replicator.prototype
     let isRenewal = false
     plant(WriteHandler.prototype, 'handle', function (this: WriteHandler, peer, signed, respond) {
       isRenewal = signed.change.type === 'touch' || signed.change.type === 'remove'
       handle.call(this, peer, signed, respond)
       isRenewal = false
     })
-    plant(Partitions.prototype, 'isSyncing', function (this: Partitions, partition) {
+    plant(Replicator.prototype, 'isSyncing', function (this: Replicator, partition) {
       return isRenewal ? !this.isCaughtUp(partition) : isSyncing.call(this, partition)
     })
-    plant(Partitions.prototype, 'whenReady', function (this: Partitions, partition, until, ...rest) {
+    plant(Replicator.prototype, 'whenReady', function (this: Replicator, partition, until, ...rest) {
       return whenReady.call(this, partition, isRenewal ? 'caughtUp' : until, ...rest)
     })
     await expectFound(/^old values stay gone/, STALLS_IN_DEPLOYS)
   })
 
   it('a soft clear that does not wait for newer records', async () => {
-    const { isSyncing } = Partitions.prototype
-    plant(Partitions.prototype, 'isSyncing', function (this: Partitions, partition) {
+    const { isSyncing } = Replicator.prototype
+    plant(Replicator.prototype, 'isSyncing', function (this: Replicator, partition) {
       return isSyncing.call(this, partition) && !isInSoftClear()
     })
     await expectFound(/^old values stay gone/, STALLS_IN_DEPLOYS)
@@ -107,13 +107,13 @@ describe('the checkers find', { tags: ['long'] }, () => {
   })
 
   it('a backup that answers with an older version than its reader has seen', async () => {
-    plant(SessionVersions.prototype, 'seenStamp', () => 0)
-    plant(BackupReads.prototype, 'isOutdated', () => false)
+    plant(MonotonicReads.prototype, 'seenStamp', () => 0)
+    plant(BackupReadHandler.prototype, 'isOutdated', () => false)
     await expectFound(/^backups go forward/, { copies: true, split: true, oneWay: true, backups: 2 })
   })
 
   it('a backup that answers with a lower count than its reader has added', async () => {
-    plant(SessionVersions.prototype, 'seen', () => {})
+    plant(MonotonicReads.prototype, 'seen', () => {})
     await expectFound(/^reads go forward/, { counts: true, commands: true, lostLinks: true, members: 2 })
   })
 })

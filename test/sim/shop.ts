@@ -21,7 +21,7 @@ const CARTS = 4
 const SESSION_MS = 6_000
 const PROLONG_AFTER_MS_MAX = 4_000
 const WRITE_EVERY_MS = 1
-/** A new primary waits 1.5 s for the previous one (PROTOCOL P3). With this much more, each stall outlasts that. */
+/** A new primary waits 1.5 s for the previous one (replication.md P3). With this much more, each stall outlasts that. */
 const PREVIOUS_PRIMARY_MS = 1_300
 const WRITES_MAX = 1_000
 /** A soft clear of so many keys takes several slices. */
@@ -181,7 +181,7 @@ export class Shop {
     })
   }
 
-  /** Clears a new key, while others renew it. Its primary may pause meanwhile (PROTOCOL T4). */
+  /** Clears a new key, while others renew it. Its primary may pause meanwhile (deletes.md T4). */
   async #clearOffer(member: number): Promise<void> {
     const cache = this.#random.float() < 0.25 ? 'likes' : 'offers'
     const key = this.#newKey()

@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest'
-import { OwnLog } from '../../lib/replication/state/own-log.ts'
+import { LocalLog } from '../../lib/replication/state/local-log.ts'
 import { plant } from '../support/plant.ts'
 import { expectFoundIn } from './planted.ts'
 import { runShutdowns } from './shutdowns.ts'
@@ -9,7 +9,7 @@ it('members that all leave under writes hand over no old value', async () => {
 })
 
 it('shutdowns find a member that keeps its last changes to itself', { tags: ['long'] }, async () => {
-  plant(OwnLog.prototype, 'lastPartFor', () => undefined)
+  plant(LocalLog.prototype, 'lastPartFor', () => undefined)
   const knobs = { size: 3, successors: 1, backups: 2, leaveSpanMs: 0, startSpanMs: 2_500, blockMsMax: 0 }
   await expectFoundIn(seed => runShutdowns(seed, { knobs }), /no old value comes back|the origin gets each update/)
 })

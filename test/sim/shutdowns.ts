@@ -1,6 +1,6 @@
 /**
  * Random histories in which all members leave while their callers write. Some of them wait for the origin, and outlast the
- * others. Their successors start at any time, so they may meet only a part of the old members (PROTOCOL P6).
+ * others. Their successors start at any time, so they may meet only a part of the old members (replication.md P6).
  *
  * A successor may miss values. But it reads no value that a confirmed write has replaced, and the origin gets each
  * confirmed `update`.

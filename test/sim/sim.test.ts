@@ -7,7 +7,7 @@ import { SingleFlight } from '../../lib/cache/loading/single-flight.ts'
 import { Primary } from '../../lib/cache/primary/primary.ts'
 import { MemberTable } from '../../lib/cluster/membership/member-table.ts'
 import { Membership } from '../../lib/cluster/membership/membership.ts'
-import { Client } from '../../lib/cluster/rpc/client.ts'
+import { RpcClient } from '../../lib/cluster/rpc/client.ts'
 import type { MemberFields } from '../../lib/cluster/rpc/messages.ts'
 import { MovedWrites } from '../../lib/features/origin-writes/moved-writes.ts'
 import { WriteBehind } from '../../lib/features/origin-writes/write-behind.ts'
@@ -121,8 +121,8 @@ describe('the checkers find', { tags: ['long'] }, () => {
   })
 
   it('a reply that never reaches its caller', async () => {
-    const { reply } = Client.prototype
-    plant(Client.prototype, 'reply', function (this: Client, peer, call, answer) {
+    const { reply } = RpcClient.prototype
+    plant(RpcClient.prototype, 'reply', function (this: RpcClient, peer, call, answer) {
       if (answer.type !== 'loaded') reply.call(this, peer, call, answer)
     })
     await expectFound(/^(everything settles|reads end in time)/, { pressure: true, many: true, deletes: true })

@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest'
-import { Inquiries } from '../../lib/replication/inquiries.ts'
+import { LogFetcher } from '../../lib/replication/log-fetcher.ts'
 import { Followers } from '../../lib/replication/state/followers.ts'
 import { plant } from '../support/plant.ts'
 import { withSeeds } from '../support/seeds.ts'
@@ -11,8 +11,8 @@ withSeeds('splits between replicas lose no value, and bring no old one back', { 
 })
 
 it('random splits find a primary that does not fetch the older records that it lacks', { tags: ['long'] }, async () => {
-  const { fetch } = Inquiries.prototype
-  plant(Inquiries.prototype, 'fetch', function (this: Inquiries, partition, peer, { after }) {
+  const { fetch } = LogFetcher.prototype
+  plant(LogFetcher.prototype, 'fetch', function (this: LogFetcher, partition, peer, { after }) {
     fetch.call(this, partition, peer, { after, below: 0 })
   })
   await expectFoundIn(seed => runSplits(seed, { knobs: { longSplits: false } }), /values survive a split/)

@@ -164,7 +164,7 @@ class SplitHistory implements History {
 
   async #judge(key: Key, round: number): Promise<void> {
     const value = await this.#t.until(this.#cache(key).get(key.key))
-    // A value may be lost if it has no backup, or if the split has outlasted tombstones (PROTOCOL P7).
+    // A value may be lost if it has no backup, or if the split has outlasted tombstones (replication.md P7).
     const mayBeLost = key.cache === 'none' || this.#knobs.longSplits
     // An old value may come back if it has no backup, and members change sides (P6).
     const mayBeOld = key.cache === 'none' && this.#knobs.newSides

@@ -2,7 +2,7 @@
  * Members stall, and the others add items to lists. About when they wake, the network splits, and both sides go on
  * adding. The other histories end all faults at one moment, so nobody wakes behind a split there.
  *
- * An item that was confirmed before the split is in its list afterwards (PROTOCOL Q8). Items from the split may be lost.
+ * An item that was confirmed before the split is in its list afterwards (requests.md Q8). Items from the split may be lost.
  */
 import type { Cache } from '../../lib/api/cache.ts'
 import type { Random } from '../../lib/base/ports/runtime.ts'

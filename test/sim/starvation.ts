@@ -1,5 +1,5 @@
 /**
- * One, some or all members wait for the CPU again and again, so that they give their peers a grace (PROTOCOL M4).
+ * One, some or all members wait for the CPU again and again, so that they give their peers a grace (membership.md M4).
  * Other faults begin and end meanwhile.
  */
 import type { Random } from '../../lib/base/ports/runtime.ts'

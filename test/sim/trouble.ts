@@ -244,7 +244,7 @@ export class Trouble {
     if (lost.length === 0 || lost.length === live.length) return
     this.#faults++
     this.#hooks.disturb()
-    // Copies are spread over zones if there are several. Beyond that, two of them may share a machine (PROTOCOL S1).
+    // Copies are spread over zones if there are several. Beyond that, two of them may share a machine (placement.md S1).
     const hasZones = this.#knobs.zones && new Set(live.map(index => zoneOf(index, this.#knobs))).size > 1
     this.#losses.hostLost(this.#cluster.now, lost.length, hasZones ? ZONES : new Set(live.map(hostOf)).size)
     this.#cluster.losePower(member)
@@ -347,7 +347,7 @@ export class Trouble {
     const { now } = this.#cluster
     const wasHeard = !isAlone && !this.#losses.wasSeparated(beganMs, now) && !this.#losses.wasMemberLost(beganMs, now)
     this.#hooks.disturb()
-    // The others assume that a member has exited if it has left and has no link (PROTOCOL P3).
+    // The others assume that a member has exited if it has left and has no link (replication.md P3).
     const hasLostLink = (this.#linkLostMs.get(member) ?? Number.NEGATIVE_INFINITY) >= beganMs
     if (!wasHeard || hasLostLink) this.#losses.memberLost(now)
     this.#kill(member)

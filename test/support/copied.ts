@@ -8,7 +8,7 @@ import { partitionOf, saltOf } from '../../lib/cluster/placement/hash.ts'
 import { cacheSaltOf } from '../../lib/cluster/placement/partitioner.ts'
 import { namespaceOf } from '../../lib/cluster/topology/cache-definition.ts'
 import { FollowerStream } from '../../lib/replication/follower-stream.ts'
-import { Partitions } from '../../lib/replication/partitions.ts'
+import { Replicator } from '../../lib/replication/replicator.ts'
 import { WriteAcks } from '../../lib/replication/write-acks.ts'
 import type { StoredRecord } from '../../lib/store/record.ts'
 import { Store } from '../../lib/store/store.ts'
@@ -26,7 +26,7 @@ const NAMESPACE = namespaceOf(CACHE, 1)
 export function withoutStreams(): void {
   beforeEach(() => {
     vi.spyOn(FollowerStream.prototype, 'note').mockImplementation(() => {})
-    vi.spyOn(Partitions.prototype, 'isCopyUsable').mockReturnValue(true)
+    vi.spyOn(Replicator.prototype, 'isCopyUsable').mockReturnValue(true)
     vi.spyOn(WriteAcks.prototype, 'begin').mockImplementation((_, _write, _ms, onEnd) => onEnd({ end: 'done' }))
   })
   afterEach(() => {

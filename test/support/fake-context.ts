@@ -6,7 +6,7 @@ import { noLog } from '../../lib/base/ports/runtime.ts'
 import { noTracing } from '../../lib/base/ports/tracing.ts'
 import type { PeerId } from '../../lib/base/ports/transport.ts'
 import type { Reply, Request } from '../../lib/cluster/rpc/messages.ts'
-import { Server } from '../../lib/cluster/rpc/server.ts'
+import { RpcServer } from '../../lib/cluster/rpc/server.ts'
 import { Topology, type TopologyDeps } from '../../lib/cluster/topology/topology.ts'
 import { ManualClock } from '../unit/cluster/rpc/manual-clock.ts'
 
@@ -38,7 +38,7 @@ export function fakeTopology(answers: Partial<Topology>, parts: Partial<Topology
 }
 
 /** A server that a test asks without a link. */
-export class FakeServer extends Server {
+export class FakeServer extends RpcServer {
   constructor(stats = new Stats()) {
     const throttledLog = new ThrottledLog({ clock: new ManualClock(), log: noLog, stats })
     super({ self: 'self', outbox: fake(), stats, throttledLog, tracing: noTracing })

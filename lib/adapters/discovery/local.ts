@@ -205,7 +205,8 @@ async function readMembers(
   }
   const check = async (name: string): Promise<void> => {
     signal.throwIfAborted()
-    const [path, before] = [join(dir, name), known.get(name)]
+    const path = join(dir, name)
+    const before = known.get(name)
     if (before !== undefined) before.touchedMs = await touchedAtMs(path)
     if (before !== undefined && !isStale(before.touchedMs)) return
     known.delete(name)

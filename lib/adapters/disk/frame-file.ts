@@ -97,7 +97,9 @@ export async function* framesOf(path: string): AsyncIterable<Uint8Array> {
   const handle = await open(path)
   try {
     let memory = Buffer.allocUnsafe(READ_BYTES)
-    let [position, used, syncs] = [HEADER.length, 0, 0]
+    let position = HEADER.length
+    let used = 0
+    let syncs = 0
     for (;;) {
       const { bytesRead } = await handle.read(memory, used, memory.length - used, position)
       position += bytesRead

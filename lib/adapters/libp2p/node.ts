@@ -60,10 +60,15 @@ const GOSSIP = {
   // Each message goes directly to all listeners, because all members are linked. A tree would need several hops, and
   // seconds of repair after a restart. With `D: 0` there is none, so a listener does not pass a message on.
   floodPublish: true,
-  ...{ D: 0, Dlo: 0, Dhi: 0, Dout: 0, Dscore: 0 },
+  D: 0,
+  Dlo: 0,
+  Dhi: 0,
+  Dout: 0,
+  Dscore: 0,
   // By default, each listener offers a message to a quarter of its peers, three times. That grows with the square of the
   // members. Without offers nobody asks for a message.
-  ...{ Dlazy: 0, gossipFactor: 0 },
+  Dlazy: 0,
+  gossipFactor: 0,
   // So a heartbeat only forgets the ids of old messages. But it wakes the process, and visits all peers for each topic.
   heartbeatInterval: 5_000,
   batchPublish: true,

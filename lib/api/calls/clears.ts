@@ -3,27 +3,27 @@
 import { decodeTags, encodeTags } from '../../base/codec/tags.ts'
 import { MeshError } from '../../base/errors.ts'
 import { traced } from '../../base/ports/tracing.ts'
-import type { Broadcast } from '../../cache/client/broadcast.ts'
-import type { LongCalls } from '../../cache/client/long-calls.ts'
+import type { CallTracker } from '../../cache/client/call-tracker.ts'
+import type { ScatterGather } from '../../cache/client/scatter-gather.ts'
 import { type CacheDefinition, mayBeStale } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import { ALL_CACHES } from '../../store/range-tombstones.ts'
 import { type ClearOptions, type DeleteOptions, prefixOf, runCall } from '../call-options.ts'
 
 interface ClearDeps extends Pick<Context, 'tracing' | 'timeoutMs'> {
-  readonly broadcast: Broadcast
-  readonly longCalls: LongCalls
+  readonly broadcast: ScatterGather
+  readonly callTracker: CallTracker
 }
 
 /** Drops all values of a cache or counter, or those under a prefix. */
 export async function clearKeys(
-  { broadcast, longCalls, timeoutMs }: ClearDeps,
+  { broadcast, callTracker, timeoutMs }: ClearDeps,
   definition: CacheDefinition,
   options: ClearOptions | undefined
 ): Promise<void> {
   const soft = options?.soft === true && mayBeStale(definition)
   const cleared = { kind: 'prefix', texts: [prefixOf(options, definition.name)], soft } as const
-  await runCall(timeoutMs, options, ms => longCalls.track(broadcast.clear(definition, cleared, ms)))
+  await runCall(timeoutMs, options, ms => callTracker.track(broadcast.clear(definition, cleared, ms)))
 }
 
 /** All caches, even those that only other processes have declared. */
@@ -31,7 +31,7 @@ const EVERY_CACHE = { name: '', namespace: ALL_CACHES } as const
 
 /** Drops all values with one of these tags from a cache, or without a definition, from all caches. */
 export async function invalidateTags(
-  { broadcast, longCalls, tracing, timeoutMs }: ClearDeps,
+  { broadcast, callTracker, tracing, timeoutMs }: ClearDeps,
   definition: CacheDefinition | undefined,
   tags: string | readonly string[],
   options: DeleteOptions | undefined
@@ -44,7 +44,8 @@ export async function invalidateTags(
   await traced(
     tracing.invalidateTag,
     () => ({ cache: definition?.name, key: texts.join(' ') }),
-    () => runCall(timeoutMs, options, ms => longCalls.track(broadcast.clear(target, { kind: 'tag', texts, soft }, ms)))
+    () =>
+      runCall(timeoutMs, options, ms => callTracker.track(broadcast.clear(target, { kind: 'tag', texts, soft }, ms)))
   )
 }
 

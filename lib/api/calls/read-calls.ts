@@ -12,9 +12,15 @@ import { encodeKey, type Key } from '../../base/codec/keys.ts'
 import { decodeTags } from '../../base/codec/tags.ts'
 import { type TraceContext, traced } from '../../base/ports/tracing.ts'
 import { byteCount } from '../../base/units.ts'
-import { type ReadMany, ValueBudget, valueIn } from '../../cache/client/read-many.ts'
+import { type BatchReader, ValueBudget, valueIn } from '../../cache/client/batch-reader.ts'
+import {
+  decodeAnswer,
+  type From,
+  NearFirstReader,
+  type ReadCoalescer,
+  type WaitLimits
+} from '../../cache/client/read-coalescer.ts'
 import type { Answer, ReadOptions, ReadRequest, Stored } from '../../cache/client/read-request.ts'
-import { CacheReads, decodeAnswer, type From, type Reads, type WaitLimits } from '../../cache/client/reads.ts'
 import type { NearEntry } from '../../cache/near-cache/near-cache.ts'
 import type { NearCaches } from '../../cache/near-cache/near-caches.ts'
 import type { CacheDefinition, Entry, Version } from '../../cluster/topology/cache-definition.ts'
@@ -25,8 +31,8 @@ import { readOptionsOf, readRequestOf, waitLimitsOf } from '../requests.ts'
 import { allOrPartial } from './many-keys.ts'
 
 export interface CacheReaderDeps extends Pick<Context, 'clock' | 'meshClock' | 'tracing'> {
-  readonly reads: Reads
-  readonly readMany: ReadMany
+  readonly reads: ReadCoalescer
+  readonly readMany: BatchReader
   readonly near: NearCaches
 }
 
@@ -43,11 +49,11 @@ interface ManyCall {
 
 export class CacheReader {
   readonly #deps: CacheReaderDeps
-  readonly #reads: CacheReads
+  readonly #reads: NearFirstReader
 
   constructor(deps: CacheReaderDeps) {
     this.#deps = deps
-    this.#reads = new CacheReads(deps.near, deps.reads)
+    this.#reads = new NearFirstReader(deps.near, deps.reads)
   }
 
   /**
@@ -60,7 +66,7 @@ export class CacheReader {
     options: GetOptions | undefined,
     readOptions?: ReadOptions
   ): Promise<unknown> {
-    if (this.#deps.tracing.get.isHeard)
+    if (this.#deps.tracing.get.hasSubscribers)
       return this.#ask(
         readRequestOf(definition, key, readOptions ?? readOptionsOf(definition, options)),
         options,
@@ -105,7 +111,8 @@ export class CacheReader {
     const { signal, timeoutMs, beganMs } = waitLimitsOf(options, this.#deps.clock)
     // The values of `entries` and `hasMany` would push out the popular ones.
     const keepsNear = name === 'getMany' || name === 'getOrSetMany'
-    const [from, cacheReads] = [options?.from, this.#reads]
+    const from = options?.from
+    const cacheReads = this.#reads
     const request = {
       definition,
       keys,
@@ -131,7 +138,7 @@ export class CacheReader {
 
   /** The answer as it comes, without decoding. */
   read(request: ReadRequest, limits: WaitLimits, from?: From): Promise<Found> {
-    return this.#deps.tracing.get.isHeard
+    return this.#deps.tracing.get.hasSubscribers
       ? this.#tracedRead(request, limits, from)
       : this.#reads.read(request, limits, from)
   }

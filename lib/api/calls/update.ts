@@ -15,7 +15,7 @@ import { awaited, orAborted, pause, unlessAborted, within } from '../../base/asy
 import type { Key } from '../../base/codec/keys.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { Clock, Random } from '../../base/ports/runtime.ts'
-import type { WaitLimits } from '../../cache/client/reads.ts'
+import type { WaitLimits } from '../../cache/client/read-coalescer.ts'
 import type { Version } from '../../cluster/topology/cache-definition.ts'
 import type { CallOptions } from '../call-options.ts'
 

@@ -6,7 +6,7 @@ import { awaited } from '../../base/async.ts'
 import { decodeKey, type Key } from '../../base/codec/keys.ts'
 import { isLarge, release } from '../../base/memory.ts'
 import { traced } from '../../base/ports/tracing.ts'
-import type { LongCalls } from '../../cache/client/long-calls.ts'
+import type { CallTracker } from '../../cache/client/call-tracker.ts'
 import type { WriteClient } from '../../cache/client/write.ts'
 import { changeBytes } from '../../cluster/rpc/frame.ts'
 import type { ChangeOf } from '../../cluster/rpc/messages.ts'
@@ -32,7 +32,7 @@ type Written = { readonly stamp: number }
 export interface CacheWriterDeps extends Pick<Context, 'clock' | 'tracing' | 'timeoutMs' | 'topology'> {
   readonly writeClient: WriteClient
   readonly calls: FeatureCalls
-  readonly longCalls: LongCalls
+  readonly callTracker: CallTracker
 }
 
 /** A key with its new value. */
@@ -54,7 +54,7 @@ export class CacheWriter {
   /** This is no async function, because that would make each call slower. So it may throw. */
   set(definition: CacheDefinition, key: Key, value: unknown, options: SetOptions | undefined): Promise<Version> {
     const write = writeOf(definition, key, value, withRemainingTtl(options, this.#deps.clock))
-    const isTraced = this.#deps.tracing.set.isHeard
+    const isTraced = this.#deps.tracing.set.hasSubscribers
     return isTraced ? this.#tracedSet(definition, key, write, options) : this.#set(definition, write, options)
   }
 
@@ -63,7 +63,7 @@ export class CacheWriter {
     newValues: readonly NewValue[],
     options: CallOptions | undefined
   ): Promise<void> {
-    const { clock, longCalls } = this.#deps
+    const { clock, callTracker } = this.#deps
     // All entries are encoded before the first write. So one bad entry fails the whole call, and nothing is written.
     const writes = newValues.map(({ key, value, options: setOptions }) => ({
       write: writeOf(definition, key, value, withRemainingTtl(setOptions, clock)),
@@ -78,7 +78,7 @@ export class CacheWriter {
         return this.#write(definition, delayedWrite(definition, write, setOptions, clock), setOptions)
       }
       const work = inBatches(definition, [...lastOf.values()], begin, ({ write }) => changeBytes({ change: write }))
-      const settled = await longCalls.track(awaited(work))
+      const settled = await callTracker.track(awaited(work))
       options?.signal?.throwIfAborted()
       if (settled.every(({ status }) => status === 'fulfilled')) {
         for (const { write } of writes) if (isLarge(write.bytes)) release(write.bytes)
@@ -118,7 +118,7 @@ export class CacheWriter {
       return this.#delete(definition, decodeKey(key), options)
     }
     return this.#tracedMany('delete', encodedKeys.length, async () => {
-      const settled = await this.#deps.longCalls.track(inBatches(definition, encodedKeys, remove, key => key.length))
+      const settled = await this.#deps.callTracker.track(inBatches(definition, encodedKeys, remove, key => key.length))
       options?.signal?.throwIfAborted()
       return allOrPartial(settled, this.#name, fulfilled)
     })

@@ -43,7 +43,7 @@ export class BusyWarning {
     this.#say(this.#late.cpuMs < this.#late.ms / 2 ? STARVED : BLOCKED)
   }
 
-  /** A few long waits have begun a grace (PROTOCOL M4). The operator must know why a lost machine is found late. */
+  /** A few long waits have begun a grace (membership.md M4). The operator must know why a lost machine is found late. */
   starved(): void {
     this.#say(STARVED)
   }

@@ -1,6 +1,6 @@
 /**
  * Passes events of keys from this member to the listeners of the application. Keys are decoded only for listeners. The
- * code that causes an event checks `isHeard` first, so events cost next to nothing without listeners.
+ * code that causes an event checks `hasSubscribers` first, so events cost next to nothing without listeners.
  *
  * Events are delivered after the turn in which they happened, and outside its async context. So a listener may call the
  * cache. It never runs in the middle of a change or inside another caller's request. The number of waiting events is
@@ -34,7 +34,7 @@ interface Listener<What = never> {
 
 export class CacheEventBus {
   /** True for each event that has a listener. Check it before preparing an event. */
-  readonly isHeard = recordOf(KEY_EVENTS, () => false)
+  readonly hasSubscribers = recordOf(KEY_EVENTS, () => false)
   readonly #deps: { readonly clock: Clock; readonly detach: Detach; readonly stats: Stats }
   readonly #listeners = recordOf(KEY_EVENTS, () => new Set<Listener>())
   readonly #pending: (() => void)[] = []
@@ -46,10 +46,10 @@ export class CacheEventBus {
   listen<E extends keyof CacheEventMap>(event: E, listener: Listener<CacheEventMap[E]>): Cancel {
     const listeners = this.#listeners[event]
     listeners.add(listener)
-    this.isHeard[event] = true
+    this.hasSubscribers[event] = true
     return () => {
       listeners.delete(listener)
-      this.isHeard[event] = listeners.size > 0
+      this.hasSubscribers[event] = listeners.size > 0
     }
   }
 

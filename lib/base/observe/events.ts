@@ -26,7 +26,7 @@ export class Emitter<Map extends object> {
   }
 
   /** An event that nobody listens to need not be made. */
-  isHeard(event: keyof Map): boolean {
+  hasSubscribers(event: keyof Map): boolean {
     return (this.#listeners.get(event)?.size ?? 0) > 0
   }
 

@@ -21,7 +21,8 @@ export function readRange(text: string): PortRange | undefined {
   const match = RANGE.exec(text)
   if (match === null) return undefined
   const [, name, ipv6, networkInterface = '', from, to = from] = match
-  const [portFrom, portTo] = [Number(from), Number(to)]
+  const portFrom = Number(from)
+  const portTo = Number(to)
   if (portFrom > portTo || portTo > (portFrom === 0 ? 0 : PORT_MAX)) return undefined
   if (ipv6 !== undefined && !URL.canParse(`tcp://[${ipv6}]`)) return undefined
   return { host: name ?? ipv6 + networkInterface, portFrom, portTo }

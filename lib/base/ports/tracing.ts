@@ -1,5 +1,5 @@
 /**
- * The channels that tracers subscribe to. Each reports the start and the end of one kind of work. Callers check `isHeard`
+ * The channels that tracers subscribe to. Each reports the start and the end of one kind of work. Callers check `hasSubscribers`
  * first, so that no context is built while there is no subscriber.
  */
 
@@ -35,7 +35,7 @@ export interface TraceContext {
 export type Within = <T>(work: () => T) => T
 
 export interface TraceChannel {
-  readonly isHeard: boolean
+  readonly hasSubscribers: boolean
   /** Tells `start`, runs `work`, and tells the end. `work` may complete the context. */
   trace<T>(context: TraceContext, work: (within: Within) => Promise<T>): Promise<T>
 }
@@ -49,7 +49,7 @@ export type Tracing = { readonly [work in (typeof TRACED)[number]]: TraceChannel
 
 export const directly: Within = work => work()
 
-const silent: TraceChannel = { isHeard: false, trace: (_, work) => work(directly) }
+const silent: TraceChannel = { hasSubscribers: false, trace: (_, work) => work(directly) }
 
 export const noTracing = tracingOf(() => silent)
 
@@ -59,5 +59,5 @@ export function tracingOf(channelOf: (work: keyof Tracing) => TraceChannel): Tra
 
 /** Runs `work`, and traces it if anyone listens. */
 export function traced<T>(channel: TraceChannel, context: () => TraceContext, work: () => Promise<T>): Promise<T> {
-  return channel.isHeard ? channel.trace(context(), work) : work()
+  return channel.hasSubscribers ? channel.trace(context(), work) : work()
 }

@@ -78,7 +78,7 @@ export type Lane = 'data' | 'bulk'
 /** The largest frame that may be sent, in bytes. */
 export const FRAME_BYTES_MAX = 16 * 1024 * 1024
 
-/** Each end of a new link waits at most this long for the next answer of the other one (PROTOCOL M11). */
+/** Each end of a new link waits at most this long for the next answer of the other one (membership.md M11). */
 export const DIAL_STEP_MS_MAX = 3_000
 
 /**

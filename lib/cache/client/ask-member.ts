@@ -70,7 +70,7 @@ export async function askMember<Target extends PeerId | undefined | null>(
 
 /**
  * Resolves when a call may be sent again. A member refuses it if the views differ, and a view sync usually mends that.
- * But the member may need a while to believe a death (PROTOCOL M5). So only the deadline of the call ends its tries.
+ * But the member may need a while to believe a death (membership.md M5). So only the deadline of the call ends its tries.
  */
 export async function afterRefusal(
   { clock, topology }: Pick<Context, 'clock' | 'topology'>,

@@ -41,7 +41,7 @@ export function notInTime(names: Names, { name }: About, member: PeerId): MeshEr
   )
 }
 
-/** For a read without a loader, whose primary has not received the records of its partition in time (PROTOCOL P3). */
+/** For a read without a loader, whose primary has not received the records of its partition in time (replication.md P3). */
 export function stillSyncing(names: Names, { name }: About, member: PeerId): MeshError {
   return new MeshError(
     'ERR_MESH_TIMEOUT',
@@ -79,7 +79,7 @@ export function noDataMember({ name }: About): MeshError {
   )
 }
 
-/** For a write that depends on the old value, whose replicas are all lost (PROTOCOL Q8). */
+/** For a write that depends on the old value, whose replicas are all lost (requests.md Q8). */
 function replicasLost({ name }: About, { leftMs }: MessageOf<'replicasLost'>): MeshError {
   const seconds = Math.ceil(leftMs / 1_000)
   return new MeshError(
@@ -89,7 +89,7 @@ function replicasLost({ name }: About, { leftMs }: MessageOf<'replicasLost'>): M
   )
 }
 
-/** For a write that depends on the old value, which another region has yet to tell (PROTOCOL R8). */
+/** For a write that depends on the old value, which another region has yet to tell (regions.md R8). */
 function regionNotSynced({ name }: About, { region, leftMs }: MessageOf<'regionNotSynced'>): MeshError {
   const seconds = Math.ceil(leftMs / 1_000)
   return new MeshError(
@@ -121,7 +121,7 @@ export function outcomeUnknown(
   )
 }
 
-/** For a write whose deadline was shorter than the lease of a holder that did not answer (PROTOCOL N3). */
+/** For a write whose deadline was shorter than the lease of a holder that did not answer (near-cache.md N3). */
 export function holderLate(names: Names, { name }: About, member: PeerId, isRepeatable: boolean): MeshError {
   return new MeshError(
     'ERR_MESH_TIMEOUT',

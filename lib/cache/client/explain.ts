@@ -97,7 +97,8 @@ export class Explainer {
     const { topology, gates } = this.#deps
     const partition = topology.partitionOf(definition.namespace, key)
     const { member: primary, reply } = await askMember(this.#deps, {
-      ...{ cache: definition, timeoutMs },
+      cache: definition,
+      timeoutMs,
       target: () => topology.primaryOf(partition),
       requestTo: () => ({ type: 'explain', namespace: definition.namespace, key })
     })

@@ -1,5 +1,5 @@
 /**
- * Reads that a backup answers, because the primary cannot be reached, is silent, or is slow (PROTOCOL Q2).
+ * Reads that a backup answers, because the primary cannot be reached, is silent, or is slow (requests.md Q2).
  *
  *   failover: the primary is not healthy ─▶ ask one backup after the other, the healthy ones first
  *                ├─ a value                                                                         ─▶ answer
@@ -19,20 +19,20 @@ import type { CallFailed, OpenCall, Slowness } from '../../cluster/rpc/client.ts
 import type { MessageOf, Reply } from '../../cluster/rpc/messages.ts'
 import { hasCurrentBackups } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
-import type { BackupReads } from '../primary/backup-reads.ts'
+import type { BackupReadHandler } from '../primary/backup-read-handler.ts'
 import {
   type Answer,
   answerOf,
   type FailedLoad,
+  type MonotonicReads,
   type OpenRead,
-  type SessionVersions,
   storedAnswer
 } from './read-request.ts'
 
-export interface BackupsDeps extends Pick<Context, 'client' | 'stats' | 'topology'> {
-  readonly backupReads: BackupReads
+export interface BackupClientDeps extends Pick<Context, 'client' | 'stats' | 'topology'> {
+  readonly backupReadHandler: BackupReadHandler
   readonly budget: HedgeBudget
-  readonly sessionVersions: SessionVersions
+  readonly monotonicReads: MonotonicReads
 }
 
 /** `absent`: the backup has no value, or none that is new enough. Undefined: it gave no answer. */
@@ -48,10 +48,10 @@ interface AskTerms {
 }
 
 /** The backups of all keys, as readers ask them. */
-export class Backups {
-  readonly #deps: BackupsDeps
+export class BackupClient {
+  readonly #deps: BackupClientDeps
 
-  constructor(deps: BackupsDeps) {
+  constructor(deps: BackupClientDeps) {
     this.#deps = deps
   }
 
@@ -111,12 +111,12 @@ export class Backups {
 
   #requestOf(read: OpenRead, mayLoad: boolean): MessageOf<'readBackup'> {
     const { definition, encodedKey: key, mode, freshness } = read.request
-    const seenStamp = this.#deps.sessionVersions.seenStamp(read)
+    const seenStamp = this.#deps.monotonicReads.seenStamp(read)
     return { type: 'readBackup', namespace: definition.namespace, key, mode, freshness, seenStamp, mayLoad }
   }
 
   #ownReply(read: OpenRead, request: MessageOf<'readBackup'>): BackupReply {
-    return this.#replyOf(read, this.#deps.backupReads.hitFor(request) ?? { type: 'absent' })
+    return this.#replyOf(read, this.#deps.backupReadHandler.hitFor(request) ?? { type: 'absent' })
   }
 
   #replyOf({ request, partition }: OpenRead, reply: Reply | CallFailed): BackupReply {
@@ -124,9 +124,9 @@ export class Backups {
     if (reply.type === 'loaded') return answerOf(reply, reply)
     if (reply.type !== 'hit') return undefined
     // On the other side of a split, this member may have been the primary, and the new one has not merged its value yet.
-    if (this.#deps.backupReads.isOutdated(request.definition.namespace, request.encodedKey, reply.stamp))
+    if (this.#deps.backupReadHandler.isOutdated(request.definition.namespace, request.encodedKey, reply.stamp))
       return 'absent'
-    this.#deps.sessionVersions.seen(partition, request.definition.backups, reply.stamp)
+    this.#deps.monotonicReads.seen(partition, request.definition.backups, reply.stamp)
     return storedAnswer(reply, 'backup', undefined)
   }
 }
@@ -135,7 +135,7 @@ function isValue(reply: BackupReply): reply is Answer {
   return reply !== undefined && reply !== 'absent' && !('failed' in reply)
 }
 
-type FailoverDeps = Pick<BackupsDeps, 'stats' | 'topology'> & { readonly backups: Backups }
+type FailoverDeps = Pick<BackupClientDeps, 'stats' | 'topology'> & { readonly backups: BackupClient }
 
 /** The way of one read through the backups of its key. */
 export class Failover {

@@ -142,7 +142,7 @@ export function answerOf(
 }
 
 /**
- * The highest stamp that this member has seen in each partition, in its reads and writes (PROTOCOL Q6). Each read from
+ * The highest stamp that this member has seen in each partition, in its reads and writes (requests.md Q6). Each read from
  * a backup carries it, and a backup that is not as new gives no answer. So a backup never returns an older value than
  * an earlier read or write of this member. The same holds for a shared load without the primary.
  *
@@ -153,7 +153,7 @@ export function answerOf(
  *
  * An older answer of the primary counts, because the primary decides. After a split, the other side may give one.
  */
-export class SessionVersions {
+export class MonotonicReads {
   #stamps: Float64Array | undefined
   readonly #clock: Pick<MeshClock, 'knows'>
 

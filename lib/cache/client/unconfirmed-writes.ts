@@ -79,7 +79,7 @@ export class UnconfirmedWrites {
     if (primaries.size > MEMBERS_MAX) this.#forgetDeparted(primaries)
   }
 
-  /** The process has left, and the other members have all its records (PROTOCOL P6). */
+  /** The process has left, and the other members have all its records (replication.md P6). */
   handedOver(peer: Pick<PrimaryProcess, 'id' | 'instanceId'>): void {
     for (const [namespace, primaries] of this.#primaries) {
       const primary = primaries.get(peer.id)
@@ -151,7 +151,8 @@ export class UnconfirmedWrites {
   /** Waits for a lost link to come back, because the process still has its writes. Null: it has departed. */
   async #ask(cache: Cache, primary: PrimaryProcess, backupAcks: number, timeoutMs: number): Promise<AckCount | null> {
     const answer = await askMember(this.#deps, {
-      ...{ cache, timeoutMs },
+      cache,
+      timeoutMs,
       target: () => (this.#hasDeparted(primary) ? null : primary.id),
       requestTo: (_, leftMs) => {
         const untilMs = this.#deps.meshClock.now() + leftMs - Math.min(RETURN_MS_MAX, leftMs / 4)

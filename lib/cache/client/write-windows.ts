@@ -1,6 +1,6 @@
 /**
  * Limits the writes under way to each primary. The others wait here in order, so a burst is slowed down and does not
- * fail (PROTOCOL Q11).
+ * fail (requests.md Q11).
  *
  *   write ─▶ its window has capacity, and no write waits ─▶ under way ─▶ it completes, and the oldest waiting write begins
  *         └▶ otherwise it waits ─▶ too many wait, or its time is up: it is refused

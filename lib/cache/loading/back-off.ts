@@ -1,5 +1,5 @@
 /**
- * Keys whose last load failed. The primary does not load them again until their pause is over (PROTOCOL F6).
+ * Keys whose last load failed. The primary does not load them again until their pause is over (loads.md F6).
  *
  * The pause is `errorBackoff`, and doubles with each failure in a row, up to 5 seconds. Each key has its own, so one
  * bad row does not stop the others. The primary keeps the pause, so it holds for all members. A change of the key ends

@@ -3,7 +3,7 @@
  * the primary has none that works. While the primary is unreachable, a backup grants leases in its place.
  *
  * The member sends the result to the primary. Its own callers wait for that, except those of a small `getOrSet`.
- * The load goes on when they give up, because callers of other members may wait at the primary (PROTOCOL F5).
+ * The load goes on when they give up, because callers of other members may wait at the primary (loads.md F5).
  */
 import { pause, within } from '../../base/async.ts'
 import { BusyMap } from '../../base/busy-map.ts'
@@ -13,8 +13,8 @@ import { roughBytes } from '../../cluster/rpc/frame.ts'
 import type { MessageOf, Reply } from '../../cluster/rpc/messages.ts'
 import { BULK_FROM_BYTES } from '../../cluster/rpc/outbox.ts'
 import type { Context } from '../../cluster/topology/context.ts'
+import type { LoadCoordinator } from './load-coordinator.ts'
 import { emitLoad } from './load-results.ts'
-import type { Loads } from './loads.ts'
 import type { Origin, OriginRun, Running } from './origin.ts'
 import type { LoadResult } from './run-loader.ts'
 
@@ -29,7 +29,7 @@ const AGAIN_MS = 50
 
 export interface LeasedLoadsDeps
   extends Pick<Context, 'self' | 'clock' | 'client' | 'links' | 'outbox' | 'cacheEvents'> {
-  readonly loads: Loads
+  readonly loads: LoadCoordinator
   readonly origin: Origin
 }
 
@@ -66,7 +66,8 @@ export class LeasedLoads {
   /** With `waitsForPrimary`, it resolves when the primary has answered the result, or has failed to. */
   begin({ primary, lease, instanceId }: Lease, run: OriginRun, waitsForPrimary: boolean): Promise<LeasedResult> {
     const { origin, clock, cacheEvents } = this.#deps
-    const [name, running] = [nameOf({ lease, instanceId }), origin.begin(run)]
+    const name = nameOf({ lease, instanceId })
+    const running = origin.begin(run)
     this.#running.set(name, running)
     return running.done.then(async result => {
       this.#running.delete(name)
@@ -116,7 +117,7 @@ export class LeasedLoads {
     const { clock, client, links } = this.#deps
     const untilMs = clock.monotonic() + RESULT_MS_MAX
     for (;;) {
-      // A timeout would cancel a late result, or the release would overtake it (PROTOCOL Q9).
+      // A timeout would cancel a late result, or the release would overtake it (requests.md Q9).
       const reply = await new Promise<Reply | CallFailed>(resolve => client.transfer(primary, result, resolve))
       const isFull = reply instanceof CallFailed && reply.type === 'overloaded' && links.has(primary)
       if (!isFull || clock.monotonic() >= untilMs) return reply

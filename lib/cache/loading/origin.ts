@@ -59,7 +59,7 @@ export interface Running {
   setAwaited(isAwaited: boolean): void
   /** The callers that began the load wait no more. Unless others do, it goes on as a refresh. */
   demote(): void
-  /** How much longer the load may go on without callers (PROTOCOL F5). */
+  /** How much longer the load may go on without callers (loads.md F5). */
   unawaitedMs(): number
 }
 
@@ -241,7 +241,8 @@ class LoaderCall {
   unawaitedMs(): number {
     if (this.#beganMs === undefined) return 0
     if (this.#definition.breakerFailures > 0) return this.#definition.loadTimeoutMs
-    const [waitedMs, ranMs] = [this.#beganMs - this.#queuedMs, this.#deps.clock.monotonic() - this.#beganMs]
+    const waitedMs = this.#beganMs - this.#queuedMs
+    const ranMs = this.#deps.clock.monotonic() - this.#beganMs
     return Math.max(0, Math.floor(waitedMs - ranMs))
   }
 
@@ -275,7 +276,7 @@ class LoaderCall {
     this.#beganMs = beganMs
     const call = (within: Within) =>
       callInTime(this.#deps, this.#definition, this.#aborter, async () => this.#callLoader(within))
-    const over = (tracing.load.isHeard ? tracing.load.trace(this.#traced(), call) : call(directly))
+    const over = (tracing.load.hasSubscribers ? tracing.load.trace(this.#traced(), call) : call(directly))
       .then(results => {
         if (Array.isArray(results) || results instanceof Map) results.forEach(disregard)
         // Without one result for each key, it is unclear which result belongs to which key.

@@ -9,7 +9,7 @@
  *              └─ the holder is lost                ─▶ leased to the next worker
  *
  * The lease has a version, and the result is stored under it. A change of the key or the loss of the partition closes
- * the load (PROTOCOL F1). Earlier callers still get the result, and later ones begin a new load. So a load never undoes
+ * the load (loads.md F1). Earlier callers still get the result, and later ones begin a new load. So a load never undoes
  * a later write:
  *
  *   1. lease v1 ─ the loader reads the old row ─ delete v2 ─ the result arrives: the load is closed, nothing is stored.
@@ -24,7 +24,7 @@ export interface Waiter {
   readonly peer: PeerId
   readonly mode: MessageOf<'read'>['mode']
   readonly freshness: MessageOf<'read'>['freshness']
-  /** When it joined, by the mesh clock (PROTOCOL F3). */
+  /** When it joined, by the mesh clock (loads.md F3). */
   readonly sinceMs: number
   readonly respond: (reply: Reply) => void
   /** Removes the waiter from its present load. */

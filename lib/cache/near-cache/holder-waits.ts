@@ -1,5 +1,5 @@
 /**
- * Writes and clears that are made, and wait until the holders of near copies have heard of them (PROTOCOL N3). A
+ * Writes and clears that are made, and wait until the holders of near copies have heard of them (near-cache.md N3). A
  * confirmation ends a wait at once. `holders.ts` calls `check` for everything that depends on the time.
  */
 import { BusyMap } from '../../base/busy-map.ts'

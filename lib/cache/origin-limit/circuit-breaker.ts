@@ -67,7 +67,8 @@ export class CircuitBreaker {
     const second = Math.floor(nowMs / 1_000)
     this.#recent = this.#recent.filter(recent => recent.second > second - RECENT_SECONDS)
     if (this.#recent.at(-1)?.second !== second) this.#recent.push({ second, oks: 0, failures: 0 })
-    let [oks, failures] = [0, 0]
+    let oks = 0
+    let failures = 0
     for (const recent of this.#recent) {
       if (recent.second === second) recent[outcome === 'ok' ? 'oks' : 'failures']++
       oks += recent.oks

@@ -19,7 +19,7 @@ import type { CallOutcome } from './circuit-breaker.ts'
 import type { OriginPermits, PermitAnswer } from './permits.ts'
 
 /**
- * Calls of one cache that wait in one member: as many as a process may have callers (`cache/client/reads.ts`). A healthy origin
+ * Calls of one cache that wait in one member: as many as a process may have callers (`cache/client/read-coalescer.ts`). A healthy origin
  * serves each of them in the end, and `loadTimeout` limits the wait.
  */
 const QUEUED_MAX = 262_144

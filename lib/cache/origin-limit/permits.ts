@@ -1,5 +1,5 @@
 /**
- * The permits to call the origin of a cache, for the whole mesh (PROTOCOL F9). One member hands them out, the
+ * The permits to call the origin of a cache, for the whole mesh (loads.md F9). One member hands them out, the
  * coordinator. It is the primary of a key that no application can write, so no election is needed.
  *
  *   askPermit ─▶ breaker open? ─ yes ─▶ refused, with the time until the next try

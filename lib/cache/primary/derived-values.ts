@@ -1,5 +1,5 @@
 /**
- * The values that a primary has made from earlier ones while a clear is under way (PROTOCOL T4). A `touch` or an `add` may
+ * The values that a primary has made from earlier ones while a clear is under way (deletes.md T4). A `touch` or an `add` may
  * come between the two rounds of the clear. It gives an old value a version above that of the tombstone.
  */
 

@@ -1,5 +1,5 @@
 /**
- * Remembers the row version up to which each key was invalidated (PROTOCOL T7). So one change of a row drops one value,
+ * Remembers the row version up to which each key was invalidated (deletes.md T7). So one change of a row drops one value,
  * even if it is reported repeatedly or out of order:
  *
  *   1. the row is at 5 ─ invalidate 5: the value is dropped ─ a read loads row 5 ─ invalidate 5 again: nothing is done.
@@ -59,7 +59,8 @@ export class RowVersions {
   remember({ namespace, key, row }: ChangeOf<'remove'>, stamp: number): void {
     if (row === '') return
     const { meshClock, tombstoneTtlMs, topology } = this.#deps
-    const [name, partition] = [recordName(namespace, key), topology.partitionOf(namespace, key)]
+    const name = recordName(namespace, key)
+    const partition = topology.partitionOf(namespace, key)
     this.#rows.set(name, { namespace, key, row, stamp, partition, untilMs: meshClock.now() + tombstoneTtlMs })
   }
 

@@ -1,5 +1,5 @@
 /**
- * Carries out soft clears: the selected values become stale (PROTOCOL T6).
+ * Carries out soft clears: the selected values become stale (deletes.md T6).
  *
  * A range tombstone cannot do that, because each value needs a version and an expiry of its own. So this member walks
  * through its partitions in slices, and serves other requests in between. Values that are written or loaded meanwhile
@@ -13,11 +13,11 @@
 
 import { PARTITIONS } from '../../cluster/placement/hash.ts'
 import type { Context } from '../../cluster/topology/context.ts'
-import type { Partitions } from '../../replication/partitions.ts'
+import type { Replicator } from '../../replication/replicator.ts'
 import { bytesOfTombstones, type RangeTombstone, RangeTombstones } from '../../store/range-tombstones.ts'
 import type { StoredRecord } from '../../store/record.ts'
 import type { Store } from '../../store/store.ts'
-import { SYNCING_MS_MAX } from './key-pages.ts'
+import { SYNCING_MS_MAX } from './scan-handler.ts'
 
 const WALKS_MAX = 16
 /** The ranges of one walk. They stay far below the limits at which `RangeTombstones` widens them. */
@@ -28,7 +28,7 @@ const RECORDS_PER_CHANGE = 16
 const SLICE_PAUSE_MS = 1
 
 export interface SoftClearsDeps extends Pick<Context, 'clock' | 'stats' | 'topology'> {
-  readonly partitions: Pick<Partitions, 'isSyncing' | 'whenReady'>
+  readonly partitions: Pick<Replicator, 'isSyncing' | 'whenReady'>
   readonly store: Pick<Store, 'namesIn' | 'countOf' | 'record'>
   readonly soften: (record: StoredRecord | undefined) => void
 }

@@ -12,12 +12,12 @@
  *                                         ▼
  *      reply ◀─ yes ─ have the holders of near copies confirmed it in time, or lost their leases? ─ no ─▶ holderLate
  *
- * Before all that, a feature may put the change of another member off until a later turn (PROTOCOL Q10).
+ * Before all that, a feature may put the change of another member off until a later turn (requests.md Q10).
  *
  * A logged reply does not show that backups have the write. So a repeated write waits for them again. If others may have
  * gone on without this member, it waits for their records first, because they may replace what it was made on.
  *
- * A backup may refuse a write, because others went on without this member and have written the key (PROTOCOL P4). Then
+ * A backup may refuse a write, because others went on without this member and have written the key (replication.md P4). Then
  * a write that needs the old value is made again, from the top.
  */
 
@@ -35,12 +35,12 @@ import type {
 import type { Respond } from '../../cluster/rpc/server.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import { type DedupTable, hasChangedKey } from '../../replication/dedup-table.ts'
-import type { Partitions } from '../../replication/partitions.ts'
+import type { Replicator } from '../../replication/replicator.ts'
 import type { Confirmed } from '../../replication/write-acks.ts'
 import type { Store } from '../../store/store.ts'
 import type { Holders } from '../near-cache/holders.ts'
 import type { Invalidation } from '../near-cache/read-lease.ts'
-import { type ChangeQueue, type ChangeRules, isDeleteInEffect, isEndedWrite } from './changes.ts'
+import { type ChangeQueue, type ChangeRules, isDeleteInEffect, isEndedWrite } from './change-applier.ts'
 import type { Primary } from './primary.ts'
 import { notPrimary } from './read-handler.ts'
 
@@ -57,7 +57,7 @@ export interface WriteHandlerDeps
   readonly dedupTable: DedupTable
   readonly holders: Pick<Holders, 'isFree' | 'unconfirmedOf' | 'afterConfirmed'>
   readonly store: Pick<Store, 'stampOf' | 'lastPosition'>
-  readonly partitions: Pick<Partitions, 'isSyncing' | 'isCaughtUp' | 'whenReady' | 'confirm'>
+  readonly partitions: Pick<Replicator, 'isSyncing' | 'isCaughtUp' | 'whenReady' | 'confirm'>
   readonly changeRules: readonly ChangeRules[]
 }
 
@@ -188,13 +188,13 @@ export class WriteHandler {
     return undefined
   }
 
-  /** The old value would get a new version, and win over the one that others wrote during a stall (PROTOCOL Q8). */
+  /** The old value would get a new version, and win over the one that others wrote during a stall (requests.md Q8). */
   #shortensUnknownValue(change: Change, partition: number): boolean {
     if (change.type !== 'touch' || this.#unknownMs(change, partition) === 0) return false
     return this.#deps.primary.changes.shortens(change)
   }
 
-  /** How long the write is refused, because the old value is unknown (PROTOCOL Q8). */
+  /** How long the write is refused, because the old value is unknown (requests.md Q8). */
   #unknownMs(change: Change, partition: number): number {
     const { store, topology, versions } = this.#deps
     const stamp = store.stampOf(change.namespace, change.key)
@@ -211,7 +211,7 @@ export class WriteHandler {
     const invalidations = this.#deps.holders.unconfirmedOf(change.namespace, change.key, writer)
     const succeed = (): void => this.#afterHolders(invalidations, signed, reply, respond)
     if (!('backupAcks' in change) || !hasChangedKey(reply)) return succeed()
-    // A delete waits for all backups (PROTOCOL T1).
+    // A delete waits for all backups (deletes.md T1).
     const backupAcks = isDeleteInEffect(change, reply) ? ACKS_ALL : change.backupAcks
     if (backupAcks === 0) return succeed()
     const { partitions, store, outbox } = this.#deps

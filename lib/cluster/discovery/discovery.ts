@@ -134,7 +134,8 @@ export class Discovery {
     const isAnnouncing = this.#pendingAnnouncements > 0
     // This round does not wait for them. Otherwise a source that fails for good would delay each start.
     for (const source of this.#failedToAnnounce.splice(0)) void this.#announce(source)
-    const [addresses, failed] = [new Set<Address>(), new Map<Address, unknown>()]
+    const addresses = new Set<Address>()
+    const failed = new Map<Address, unknown>()
     const found = await Promise.all(
       sources.map(async (source, i) => {
         const ofSource = await this.#addressesOf(source)
@@ -236,8 +237,9 @@ export class Discovery {
         : `This member is in touch with ${others} others, and only new ones may come late`
     throttledLog.warn(
       {
-        ...{ err: error, code: 'CACHEMESH_DISCOVERY' },
-        ...{ type: `discovery ${what}, ${others === 0 ? 'alone' : 'linked'}` },
+        err: error,
+        code: 'CACHEMESH_DISCOVERY',
+        type: `discovery ${what}, ${others === 0 ? 'alone' : 'linked'}`,
         quietMs: others === 0 ? ALONE_QUIET_MS : LINKED_QUIET_MS
       },
       `discovery '${what}' failed and will be asked again: ${errorText(error).replace(/\.$/, '')}. ${effect}. If it goes on, check that source, and how busy this machine is.`

@@ -1,6 +1,6 @@
 /**
  * Finds failed members. One number decides: how long a peer has been silent, counted from the first ping without
- * an answer, or from the loss of its link (PROTOCOL M4).
+ * an answer, or from the loss of its link (membership.md M4).
  *
  *   0 ── 0.5 s ─────────────── 1 s ──────────────────── 2.5 s ────── 3 s ──▶
  *        others are asked      one of them hears it:    suspect      dead

@@ -49,7 +49,7 @@ export type Effect =
    * copies may be outdated too.
    */
   | { type: 'declaredDead'; wasAsleep: boolean }
-  /** This member trusts its view again. `isLeftBehind`: it has given up waiting for an answer (PROTOCOL M6). */
+  /** This member trusts its view again. `isLeftBehind`: it has given up waiting for an answer (membership.md M6). */
   | { type: 'certain'; isLeftBehind: boolean }
 
 export class MemberTable {
@@ -187,7 +187,7 @@ export class MemberTable {
     return known !== undefined || (isPresent(record) && firstHand)
   }
 
-  /** A rumour adds no member (PROTOCOL M2). This member dials the address and adds the peer if it answers. */
+  /** A rumour adds no member (membership.md M2). This member dials the address and adds the peer if it answers. */
   #noteRumour(record: MemberFields, nowMs: number): void {
     if (isPresent(record) && this.peerStates.size < PEER_STATES_MAX) this.peerStateOf(record, nowMs)
   }

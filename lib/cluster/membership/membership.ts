@@ -131,19 +131,19 @@ export class Membership {
     this.#step({ type: 'weighed', change: { weight, placementId, servesSinceMs } })
   }
 
-  /** The mesh clock has gone back. A start in the future would hide the next one from other regions (PROTOCOL R8). */
+  /** The mesh clock has gone back. A start in the future would hide the next one from other regions (regions.md R8). */
   rewind(): void {
     const { weight, servesSinceMs } = this.#protocol.self
     const nowMs = this.#deps.meshClock.now()
     if (weight > 0 && servesSinceMs > nowMs) this.#step({ type: 'weighed', change: { servesSinceMs: nowMs } })
   }
 
-  /** Tells the others which weight this member will have. They copy records for that (PROTOCOL P5). */
+  /** Tells the others which weight this member will have. They copy records for that (replication.md P5). */
   planWeight(nextWeight: number): void {
     this.#step({ type: 'weighed', change: { nextWeight } })
   }
 
-  /** From now on, this member has no partitions. It stays present, so a link that breaks is made again (PROTOCOL P6). */
+  /** From now on, this member has no partitions. It stays present, so a link that breaks is made again (replication.md P6). */
   resign(): void {
     this.#step({ type: 'resign' })
   }
@@ -267,7 +267,7 @@ export class Membership {
 
   #step(event: MembershipEvent): void {
     if (this.#stopped.signal.aborted) return
-    // After a sleep, a frame may come before the tick. The losses that it tells count together with the stall (PROTOCOL Q8).
+    // After a sleep, a frame may come before the tick. The losses that it tells count together with the stall (requests.md Q8).
     this.#noticeLapse()
     const effects = this.#protocol.step(event, this.#deps.clock.monotonic())
     this.view = this.#protocol.view
@@ -345,7 +345,8 @@ export class Membership {
 
   #warnIfRelayed(peer: PeerId, failed: ReadonlyMap<Address, string>): void {
     const { view, self } = this
-    const [record, relay] = [view.get(peer), view.get(this.#deps.links.relayOf(peer) ?? '')]
+    const record = view.get(peer)
+    const relay = view.get(this.#deps.links.relayOf(peer) ?? '')
     if (record === undefined || relay === undefined || !this.#protocol.isLinked(peer)) return
     const names = { self: view.nameOf(self), peer: view.nameOf(record), relay: view.nameOf(relay) }
     warnOfBrokenPath(this.#deps.throttledLog, { peer, names, failed })
@@ -405,8 +406,10 @@ export class Membership {
     const { clock } = this.#deps
     const sinceMs = clock.monotonic()
     this.#disarmTick = clock.after(TICK_EVERY_MS, () => {
-      const [nowMs, cpuMs] = [clock.monotonic(), clock.cpuMs()]
-      const [lateMs, computedMs] = [nowMs - sinceMs - TICK_EVERY_MS, cpuMs - processorBeforeMs]
+      const nowMs = clock.monotonic()
+      const cpuMs = clock.cpuMs()
+      const lateMs = nowMs - sinceMs - TICK_EVERY_MS
+      const computedMs = cpuMs - processorBeforeMs
       const graceMs = this.#starvation.ticked(lateMs, computedMs, nowMs)
       this.eventLoopDelayMs = Math.max(lateMs, this.eventLoopDelayMs * DELAY_FADES)
       // Nobody waits for a member without keys, or for one that is alone.

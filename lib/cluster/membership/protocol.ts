@@ -7,7 +7,7 @@
  *              └─▶ ViewSync         makes views equal
  *
  * Every member keeps a link to every other one. A member that is wrongly called dead raises its incarnation and is alive
- * again (PROTOCOL M5).
+ * again (membership.md M5).
  */
 import type { Stats } from '../../base/observe/stats.ts'
 import type { Random } from '../../base/ports/runtime.ts'
@@ -97,7 +97,7 @@ export class Protocol {
   }
 
   /**
-   * Since when the mesh serves without a break, by the mesh clock (PROTOCOL D2). `Infinity` if it does not serve. A data
+   * Since when the mesh serves without a break, by the mesh clock (persistence.md D2). `Infinity` if it does not serve. A data
    * member without a link may have exited long ago.
    */
   get servesSinceMs(): number {

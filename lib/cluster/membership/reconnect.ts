@@ -3,7 +3,7 @@
  * by itself.
  *
  * If a present member cannot be dialled, the path to it may be broken for this member only. Then others are asked to
- * relay a link (PROTOCOL M9). The direct path is dialled again now and then, and its link replaces the relayed one.
+ * relay a link (membership.md M9). The direct path is dialled again now and then, and its link replaces the relayed one.
  *
  * A peer whose link is silent is dialled too, because a firewall may have forgotten only that connection. The link stays
  * until the dial is answered. The peer may only be paused, and would lose its leases with the link.

@@ -1,6 +1,6 @@
 /**
  * Notices that this process gets too little CPU time, and says how much more time its peers get for that
- * (PROTOCOL M4).
+ * (membership.md M4).
  *
  * Processes that share a machine or a limit are starved together. Their failure detectors then make it worse:
  *

@@ -9,9 +9,9 @@
  *
  * Every frame and every ping carries a hash of the sender's view, so nobody has to sync at regular times. Sometimes
  * both sides end a sync with the hashes they began with. Then they know something that they cannot pass on, and they
- * pause for longer and longer. A member begins a limited number of syncs a second (PROTOCOL M3).
+ * pause for longer and longer. A member begins a limited number of syncs a second (membership.md M3).
  *
- * After a long stall a member does not trust its view, because others may have declared it dead (PROTOCOL M6). It is
+ * After a long stall a member does not trust its view, because others may have declared it dead (membership.md M6). It is
  * certain again as soon as one certain peer has synced with it. Otherwise it waits until each member has synced or
  * departed, or for 3 s. If some of them are silent or dead by then, the rest of the mesh has probably left this member
  * behind. It does not call itself certain then, and that is over when a peer syncs after all.

@@ -2,7 +2,7 @@
  * The view of a member: an immutable map of the members that it knows, with their state.
  *
  * Views merge in any order. Members that received the same records hold the same view, however often each record came.
- * The merge is commutative, associative and idempotent (PROTOCOL M1).
+ * The merge is commutative, associative and idempotent (membership.md M1).
  *
  * Two records of one member are ordered by incarnation, then alive < leaving < dead < left, then their other fields.
  * Only the member itself raises its incarnation, so it has the last word about itself.
@@ -130,7 +130,7 @@ export interface ViewChanges {
   readonly departed: readonly MemberRecord[]
   /** Those of the departed that have said no goodbye. */
   readonly lost: readonly MemberRecord[]
-  /** Those of the departed that have said goodbye without a weight: other members have all their records (PROTOCOL P6). */
+  /** Those of the departed that have said goodbye without a weight: other members have all their records (replication.md P6). */
   readonly handedOver: readonly MemberRecord[]
   readonly joined: readonly MemberRecord[]
   /** Those of the joined that were lost, and whose process has gone on all the time. */

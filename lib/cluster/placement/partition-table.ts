@@ -1,6 +1,6 @@
 /**
  * The primary and the backups of each partition, as a pure function of the members. Members with the same view have the
- * same table (PROTOCOL S1).
+ * same table (placement.md S1).
  *
  * A row has the members of one partition by rank. Rank 0 is the primary, the member with the highest score. The next
  * rank is the highest score in a zone without a replica. The host counts if a member names no zone, or if all are in
@@ -104,7 +104,9 @@ export class PartitionTable {
   /** The partitions whose primary is this member. */
   partitionsOf(id: string): number[] {
     const partitions: number[] = []
-    const [index, rows, ranks] = [this.#indexOf.get(id), this.#rows, this.ranks]
+    const index = this.#indexOf.get(id)
+    const rows = this.#rows
+    const ranks = this.ranks
     if (index === undefined) return partitions
     for (let partition = 0, at = 0; at < rows.length; partition++, at += ranks)
       if (rows[at] === index) partitions.push(partition)
@@ -130,7 +132,10 @@ export class PartitionTable {
     before: PartitionTable,
     visit: (partition: number, from: string | undefined, to: string | undefined) => void
   ): void {
-    const [rows, rowsBefore, ranks, ranksBefore] = [this.#rows, before.#rows, this.ranks, before.ranks]
+    const rows = this.#rows
+    const rowsBefore = before.#rows
+    const ranks = this.ranks
+    const ranksBefore = before.ranks
     // Indices are compared instead of ids, because ids are strings.
     const indexNow = Int32Array.from(before.ids, id => this.#indexOf.get(id) ?? -1)
     for (let partition = 0; partition < PARTITIONS; partition++) {

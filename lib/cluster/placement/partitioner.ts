@@ -2,7 +2,7 @@
  * Maps the keys of all caches of a mesh to partitions.
  *
  * All versions of a cache place a key in the same partition. So the primary of a key sees its changes, its loads and
- * its values in every version (PROTOCOL S4).
+ * its values in every version (placement.md S4).
  */
 import { PARTITIONS, partitionOf, type Salt, saltOf } from './hash.ts'
 

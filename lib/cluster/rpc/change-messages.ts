@@ -49,7 +49,7 @@ export const CHANGE_LAYOUTS = {
   write: { ...name, bytes: valueBytes, ttlMs: real, keep, ...backupFields, ...origin },
   /**
    * `soft`: the value becomes stale, and is deleted only if it has no stale window. `row`: the row version at the
-   * origin, or an empty string. Nothing is done unless it is higher than all before it (PROTOCOL T7).
+   * origin, or an empty string. Nothing is done unless it is higher than all before it (deletes.md T7).
    */
   remove: { ...name, soft: flag, row: text(ROW_DIGITS_MAX, 'row version'), ...backupFields, ...origin },
   compareAndSet: {
@@ -78,7 +78,7 @@ export const CHANGE_LAYOUTS = {
     ...backupFields
   },
   /**
-   * Asks for a fencing token, because the caller is about to write this key to the origin (PROTOCOL F7). `exclusive`:
+   * Asks for a fencing token, because the caller is about to write this key to the origin (loads.md F7). `exclusive`:
    * no other token may be open, and the key must have the expected version.
    */
   issueToken: {
@@ -117,23 +117,23 @@ export const CHANGE_REPLY_LAYOUTS = {
   /** The fencing token (`fencingToken`), and a version that orders this write among other writes of the key to the origin. */
   tokenIssued: { state: oneOf('open', 'busy', 'differs', 'full'), issuer: peerText, fencingToken: real, stamp: real },
   originWrittenNoted: {},
-  /** The write was made, and fewer backups have it than wanted (PROTOCOL P4). */
+  /** The write was made, and fewer backups have it than wanted (replication.md P4). */
   underReplicated: { stamp: real, acked: count, wanted: count, missing: listOf(peerText, 16, 'missing') },
-  /** The write was made, and this member may still return its near copy of the old value (PROTOCOL N3). */
+  /** The write was made, and this member may still return its near copy of the old value (near-cache.md N3). */
   holderLate: { holder: peerText },
   /** The write was made here, and another member is primary now. Sent again, it is made there only if it was lost. */
   moved: {},
   notPrimary: {},
   overloaded: {},
-  /** Nothing was done now. The write is past its deadline, or the deduplication table has dropped its id (PROTOCOL Q1). */
+  /** Nothing was done now. The write is past its deadline, or the deduplication table has dropped its id (requests.md Q1). */
   writeExpired: {},
   /** Nothing was done, because the record could never fit here. Its bytes include the key and the overhead. */
   tooLarge: { recordBytes: real, recordBytesMax: real },
-  /** Nothing was done. The write needs the old value, whose replicas were all lost a moment ago (PROTOCOL Q8). */
+  /** Nothing was done. The write needs the old value, whose replicas were all lost a moment ago (requests.md Q8). */
   replicasLost: { leftMs: real },
-  /** Nothing was done. The write needs the old value, which another region may still have to tell (PROTOCOL R8). */
+  /** Nothing was done. The write needs the old value, which another region may still have to tell (regions.md R8). */
   regionNotSynced: { region: regionName, leftMs: real },
-  /** Nothing was done. The write is for the queue of write-behind, and this member has no `writer` (PROTOCOL F8). */
+  /** Nothing was done. The write is for the queue of write-behind, and this member has no `writer` (loads.md F8). */
   noQueue: {},
   /** Nothing was done. The write is for that queue, and a write-through of the key must complete first. */
   keyBusy: {}

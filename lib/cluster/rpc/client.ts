@@ -59,7 +59,7 @@ export class CallFailed {
 /** Replies that may come in parts. */
 type Part = MessageOf<'found' | 'changed'>
 
-export interface CallTerms {
+export interface RpcOptions {
   readonly timeoutMs: number
   /** After a `waiting` reply the call times out `timeoutMs + loadMs` later. */
   readonly loadMs?: number
@@ -67,7 +67,7 @@ export interface CallTerms {
   readonly latestMs?: number
   /**
    * Until this monotonic time, `timeoutMs` counts from the last bytes of the peer. The reply may wait behind them, and
-   * a second one would only wait longer (PROTOCOL Q9).
+   * a second one would only wait longer (requests.md Q9).
    */
   readonly untilMs?: number
   /** A timeout before `untilMs` only reports the peer, and does not complete the call. */
@@ -93,21 +93,21 @@ export type Slowness = 'slow' | 'silent'
 type OnEnd = (result: Reply | CallFailed) => void
 type EndTrace = (failure?: CallEnd) => void
 
-export interface ClientDeps extends Pick<Runtime, 'clock' | 'stats'> {
+export interface RpcClientDeps extends Pick<Runtime, 'clock' | 'stats'> {
   readonly outbox: Outbox
   readonly tracing: Pick<Tracing, 'call'>
   /** The time of the last bytes from a peer. */
   readonly heardAtMs: (peer: PeerId) => number
 }
 
-export class Client {
+export class RpcClient {
   /** A peer did not answer a call in time. It may be unreachable. */
   readonly unanswered = new Signal<PeerId>()
   /** A read or a write has given up on a peer that had sent neither a reply nor `waiting`. */
-  readonly waitedInVain = new Signal<PeerId>()
+  readonly gaveUpOn = new Signal<PeerId>()
   /** A request to this peer is about to be posted. A listener may post earlier ones before it. */
   readonly requesting = new Signal<PeerId>()
-  readonly #deps: ClientDeps
+  readonly #deps: RpcClientDeps
   readonly #openCalls = new RisingMap<OpenCall>()
   /** Peers with a link. */
   readonly #latencies = new Map<PeerId, PeerLatency>()
@@ -116,18 +116,18 @@ export class Client {
   #lastId = 0
   readonly #durations = new Map<Request['type'], Histogram>()
 
-  constructor(deps: ClientDeps) {
+  constructor(deps: RpcClientDeps) {
     this.#deps = deps
     this.#deadlines = new Deadlines(deps.clock, call => this.#deadlineReached(call))
   }
 
-  ask(peer: PeerId, request: Request, terms: CallTerms): Promise<Reply | CallFailed> {
+  ask(peer: PeerId, request: Request, terms: RpcOptions): Promise<Reply | CallFailed> {
     return new Promise(resolve => this.begin(peer, request, terms, resolve))
   }
 
   /**
    * Begins a call that carries values. No other member could answer it, so it waits as long as its link is up. A second
-   * one would wait behind it, and be late too (PROTOCOL Q9).
+   * one would wait behind it, and be late too (requests.md Q9).
    */
   transfer(peer: PeerId, request: Request, onEnd: OnEnd): void {
     const untilMs = this.#deps.clock.monotonic() + TRANSFER_MS_MAX
@@ -135,12 +135,12 @@ export class Client {
   }
 
   /** `onEnd` is called once, unless the call is cancelled. For a refused call, that happens before `begin` returns. */
-  begin(peer: PeerId, request: Request, terms: CallTerms, onEnd: OnEnd): OpenCall {
+  begin(peer: PeerId, request: Request, terms: RpcOptions, onEnd: OnEnd): OpenCall {
     this.requesting.emit(peer)
     const known = this.#latencies.get(peer)
     const latency = known ?? this.#newLatency(peer)
     const { tracing, outbox } = this.#deps
-    const trace = tracing.call.isHeard ? this.#trace(peer, request) : undefined
+    const trace = tracing.call.hasSubscribers ? this.#trace(peer, request) : undefined
     const call = new OpenCall(this.#nextId(), peer, request.type, terms, onEnd, latency)
     call.endTrace = trace?.end
     // The peer gets it just before the request.
@@ -295,7 +295,7 @@ export class Client {
       return
     }
     this.#deps.stats.requestsTimedOutTotal++
-    if (call.waits === 0 && (call.type === 'read' || call.type === 'change')) this.waitedInVain.emit(call.peer)
+    if (call.waits === 0 && (call.type === 'read' || call.type === 'change')) this.gaveUpOn.emit(call.peer)
     this.unanswered.emit(call.peer)
     this.#deps.outbox.post(call.peer, call.id, { type: 'cancel' })
     this.#fail(call, 'timeout')
@@ -341,7 +341,7 @@ export class OpenCall extends Wait {
   readonly id: number
   readonly peer: PeerId
   readonly type: Request['type']
-  readonly terms: CallTerms
+  readonly terms: RpcOptions
   readonly onEnd: OnEnd
   readonly latency: PeerLatency
   departure: Departure = NOT_SENT
@@ -361,7 +361,7 @@ export class OpenCall extends Wait {
   endTrace: EndTrace | undefined
   #seenHitId: number
 
-  constructor(id: number, peer: PeerId, type: Request['type'], terms: CallTerms, onEnd: OnEnd, latency: PeerLatency) {
+  constructor(id: number, peer: PeerId, type: Request['type'], terms: RpcOptions, onEnd: OnEnd, latency: PeerLatency) {
     super()
     this.id = id
     this.peer = peer
@@ -411,7 +411,7 @@ const SAMPLE_EVERY = 16
 /** After this time without a sample, the next call is measured. Otherwise light traffic would show no latency. */
 const SAMPLE_GAP_MS = 20
 
-/** A backup may lack the last writes, so a primary that is only busy must not count as silent (PROTOCOL Q2). */
+/** A backup may lack the last writes, so a primary that is only busy must not count as silent (requests.md Q2). */
 const SILENCE_MS_MIN = 100
 /** The limit after one stall, however long that was. Reads then wait for up to 300 ms. */
 const SILENCE_MS_AFTER_STALL = 150
@@ -422,7 +422,7 @@ const REMEMBERED_MS = 10_000
 /** A timer may fire this much too early. */
 const TIMER_EARLY_MS = 1
 
-/** By then a healthy member has answered or said that it loads the value, or else a backup has (PROTOCOL Q4). */
+/** By then a healthy member has answered or said that it loads the value, or else a backup has (requests.md Q4). */
 export const ANSWERS_WITHIN_MS = 150
 /**
  * Processes that have just started compile their code, often several at once on one machine. So a process gives all

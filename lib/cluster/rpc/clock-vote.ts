@@ -1,5 +1,5 @@
 /**
- * Decides which clock counts if those of two members are more than a minute apart (PROTOCOL C1).
+ * Decides which clock counts if those of two members are more than a minute apart (clock.md C1).
  *
  * A mesh clock can jump forward, but it never goes back. So the member that is behind decides:
  *

@@ -186,7 +186,7 @@ export const regionName = text(256, 'region')
 export const name = { namespace: namespaceText, key: keyText }
 export const valueBytes = bytes(VALUE_BYTES_MAX, 'value')
 
-/** The id of a write. With it the write is made at most once, however often it is sent (PROTOCOL Q1). */
+/** The id of a write. With it the write is made at most once, however often it is sent (requests.md Q1). */
 export const writeId = object({
   instanceId: real,
   number: real,

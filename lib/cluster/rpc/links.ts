@@ -22,13 +22,13 @@ import {
   type Transport
 } from '../../base/ports/transport.ts'
 import { Signal } from '../../base/signal.ts'
-import type { Client } from './client.ts'
+import type { RpcClient } from './client.ts'
 import { ClockVote } from './clock-vote.ts'
 import { type Frame, type FramedMessage, readFrame, WIRE_VERSION, WIRE_VERSION_MIN } from './frame.ts'
 import type { Message, MessageOf, MessageType, Notice, Reply, Request } from './messages.ts'
 import type { Outbox } from './outbox.ts'
 import type { Runtime } from './runtime.ts'
-import type { Server } from './server.ts'
+import type { RpcServer } from './server.ts'
 
 /** So many received bytes get an answer. Pings and answers are far smaller, so an idle link stays idle. */
 const ANSWERED_BYTES = 4_096
@@ -48,8 +48,8 @@ const REGION_MESSAGES: ReadonlySet<MessageType> = new Set([
 export interface LinksDeps extends Pick<Runtime, 'clock' | 'meshClock' | 'stats' | 'log' | 'throttledLog'> {
   readonly transport: Transport
   readonly outbox: Outbox
-  readonly client: Client
-  readonly server: Server
+  readonly client: RpcClient
+  readonly server: RpcServer
   readonly hello: () => MessageOf<'hello'>
   /** The names in the option `regions`. */
   readonly otherRegions?: readonly string[]
@@ -174,7 +174,9 @@ export class Links implements LinkEvents {
       hello: undefined,
       isUp: false,
       region: undefined,
-      ...{ heardAtMs: clock.monotonic(), answeredAtMs: 0, unansweredBytes: 0 },
+      heardAtMs: clock.monotonic(),
+      answeredAtMs: 0,
+      unansweredBytes: 0,
       viewHash: undefined,
       disarm
     }
@@ -209,7 +211,7 @@ export class Links implements LinkEvents {
   }
 
   /**
-   * Any bytes show that the peer is alive (PROTOCOL M4). Its pings may wait behind them, so it gets no pong. An empty
+   * Any bytes show that the peer is alive (membership.md M4). Its pings may wait behind them, so it gets no pong. An empty
    * frame tells it that they arrive.
    */
   onBytes(peer: PeerId, count: number): void {
@@ -388,7 +390,7 @@ export class Links implements LinkEvents {
     else if (message.type === 'traceparent') server.traceparent(peer, call, message.text)
     else if (server.handles(message.type)) return isStored(message, server.request(peer, call, message as Request))
     else if (message.type !== 'hello') client.reply(peer, call, message as Reply)
-    // The values of `found` are decoded at once (`cache/client/read-many.ts`).
+    // The values of `found` are decoded at once (`cache/client/batch-reader.ts`).
     return isRetained || message.type === 'followed' || message.type === 'found'
   }
 }

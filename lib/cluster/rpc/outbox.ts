@@ -10,7 +10,7 @@
  * lane always waits for the end of the turn.
  *
  * `post` returns a `Departure`, which tells whether the message has left. Until then, later callers of the same read
- * may join it (PROTOCOL Q5). If a call fails before that, the peer cannot have seen it.
+ * may join it (requests.md Q5). If a call fails before that, the peer cannot have seen it.
  */
 
 import { release, SpareMemory } from '../../base/memory.ts'
@@ -54,7 +54,7 @@ export interface OutboxDeps extends Pick<Runtime, 'clock' | 'stats'> {
 }
 
 export class Outbox {
-  /** The hash of this member's view. Each frame carries it, and a difference starts a view sync (PROTOCOL M3). */
+  /** The hash of this member's view. Each frame carries it, and a difference starts a view sync (membership.md M3). */
   viewHash = 0
   /** The bytes of answers that are posted when the backups have their changes. */
   heldAnswerBytes = 0

@@ -41,7 +41,7 @@ export const DIGESTS_MAX = 2 ** 20
 const PARTITIONS_MAX = 4_096
 /** Callers that a member remembers: two for each process. */
 const WRITERS_MAX = 8_192
-/** Range and tag tombstones in one message. A member keeps about half as many (PROTOCOL T5). */
+/** Range and tag tombstones in one message. A member keeps about half as many (deletes.md T5). */
 const TOMBSTONES_MAX = 65_536
 
 /** The `Lifetime` of `store/lifetime.ts`. All times are of the mesh clock. */
@@ -72,7 +72,7 @@ const record: Field<StoredRecord> = object(
   { partition: 0 }
 )
 
-/** A write and the reply to its caller. So the next primary does not make the write again (PROTOCOL Q1). */
+/** A write and the reply to its caller. So the next primary does not make the write again (requests.md Q1). */
 const loggedWrite = object({ id: writeId, reply: anyOf(MADE_LAYOUTS) })
 
 /** The last change of a key, and the writes in it that may still be sent again. */
@@ -139,7 +139,7 @@ export const tombstone: Field<RangeTombstone> = object({
 export const REPLICA_LAYOUTS = {
   /**
    * Asks a backup for a value, because the primary is slow or cannot be reached. `seenStamp`: the highest version that
-   * the reader has seen in the partition. A backup that is not as new gives no value (PROTOCOL Q6). `mayLoad`: the
+   * the reader has seen in the partition. A backup that is not as new gives no value (requests.md Q6). `mayLoad`: the
    * backup may call the origin.
    */
   readBackup: {
@@ -151,13 +151,13 @@ export const REPLICA_LAYOUTS = {
   },
   /**
    * The sender begins an epoch as the primary of these partitions, and asks for the state of their logs. The receiver
-   * serves no lower epoch from then on. Both members must agree that the sender is the primary (PROTOCOL P1).
+   * serves no lower epoch from then on. Both members must agree that the sender is the primary (replication.md P1).
    */
   ask: {
     viewHash: real,
     processesHash: real,
     stamp: real,
-    /** The sender may not have seen the latest losses of members (PROTOCOL Q8). */
+    /** The sender may not have seen the latest losses of members (requests.md Q8). */
     isNew: flag,
     partitions: listOf(count, PARTITIONS_MAX, 'partitions'),
     tombstones: listOf(tombstone, TOMBSTONES_MAX, 'tombstones')
@@ -209,7 +209,7 @@ export const REPLICA_LAYOUTS = {
   /** An answer for each part. */
   followed: {
     receipts: listOf(oneOf('held', 'refused', 'behind', 'full'), PARTITIONS_MAX, 'receipts'),
-    /** If the follower is nearly full of copies: its memory limit (PROTOCOL P7). Otherwise 0. */
+    /** If the follower is nearly full of copies: its memory limit (replication.md P7). Otherwise 0. */
     memoryIfFull: real,
     lastEpoch: real,
     tombstones: listOf(tombstone, TOMBSTONES_MAX, 'tombstones')

@@ -6,8 +6,8 @@
  *                 └─ yes ─▶ is the caller dead in this view? ─ yes ─▶ sync both views ─┤
  *                              └─ no ──────────────────────────────────────────────▶ handler
  *
- * After a stall, other members may have taken over the partitions of this one (PROTOCOL M6). A caller that counts as dead
- * comes from the other side of a split (PROTOCOL M5).
+ * After a stall, other members may have taken over the partitions of this one (membership.md M6). A caller that counts as dead
+ * comes from the other side of a split (membership.md M5).
  */
 
 import { BusyMap } from '../../base/busy-map.ts'
@@ -38,24 +38,24 @@ export interface Admission {
   whenRefuted(peer: PeerId): Promise<void> | undefined
 }
 
-export interface ServerDeps extends Pick<Runtime, 'self' | 'stats' | 'throttledLog'> {
+export interface RpcServerDeps extends Pick<Runtime, 'self' | 'stats' | 'throttledLog'> {
   readonly outbox: Outbox
   readonly tracing: Pick<Tracing, 'serve'>
 }
 
 const OVERLOADED = { type: 'overloaded' } as const
 
-export class Server {
-  readonly #deps: ServerDeps
+export class RpcServer {
+  readonly #deps: RpcServerDeps
   readonly #handlers = new Map<string, Handler<never>>()
   readonly #open = new Map<PeerId, BusyMap<number, Cancel>>()
-  /** Requests that wait until this member trusts its view. That takes 3 s at most (PROTOCOL M6). */
+  /** Requests that wait until this member trusts its view. That takes 3 s at most (membership.md M6). */
   readonly #held = new Waiters()
   /** The trace of the next request of a peer. */
   readonly #traceparents = new Map<PeerId, { readonly call: number; readonly text: string }>()
   #admission: Admission | undefined
 
-  constructor(deps: ServerDeps) {
+  constructor(deps: RpcServerDeps) {
     this.#deps = deps
   }
 
@@ -112,7 +112,7 @@ export class Server {
   }
 
   traceparent(peer: PeerId, call: number, text: string): void {
-    if (this.#deps.tracing.serve.isHeard) this.#traceparents.set(peer, { call, text })
+    if (this.#deps.tracing.serve.hasSubscribers) this.#traceparents.set(peer, { call, text })
   }
 
   /** A load that the request begins belongs to the trace of the caller. */

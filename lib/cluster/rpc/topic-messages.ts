@@ -1,4 +1,4 @@
-/** Messages about topics (PROTOCOL U1 to U3). They are a part of the table in `messages.ts`. */
+/** Messages about topics (topics.md U1 to U3). They are a part of the table in `messages.ts`. */
 import { atMost, bytes, count, listOf, object, real, text, type ValueOf } from './fields.ts'
 
 /** The largest message of an application. A request to the Redis server fits, with the bytes of its encoding. */

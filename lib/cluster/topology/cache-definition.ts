@@ -144,7 +144,7 @@ export interface WriterContext {
 export type WriterFunction = (key: Key, value: unknown, context: WriterContext) => unknown
 
 /** How writes wait for the origin with write-behind. */
-export interface BehindTerms {
+export interface WriteBehindSettings {
   readonly delayMs: number
   /** The most keys that may wait, and the most bytes of their values. */
   readonly pendingMax: number
@@ -195,7 +195,7 @@ export interface CacheDefinition {
   readonly backupAcks: number
   /** Decides between two values from two sides of a split. Undefined means that the later one wins. */
   readonly merge: ((a: Entry<unknown>, b: Entry<unknown>) => unknown) | undefined
-  /** Decides if one value is from before the other side began (PROTOCOL P8). Without it, the later one wins. */
+  /** Decides if one value is from before the other side began (replication.md P8). Without it, the later one wins. */
   readonly mergeOlder?: (earlier: Entry<unknown>, later: Entry<unknown>) => unknown
   readonly tagsOf: ((value: unknown, key: Key) => readonly string[]) | undefined
   /** Undefined for the default: errors with the HTTP status 404 or 410. */
@@ -208,12 +208,12 @@ export interface CacheDefinition {
   readonly writer: WriterFunction | undefined
   readonly writerTimeoutMs: number
   /** Undefined means that a write waits for `writer`. */
-  readonly writeBehind: BehindTerms | undefined
+  readonly writeBehind: WriteBehindSettings | undefined
   /** The values may lie on the disks of the members. */
   readonly persist: boolean
   readonly regions: RegionMode
   /** The cache is known by name alone. A later declaration replaces this definition. */
-  readonly isBare: boolean
+  readonly isUndeclared: boolean
   /** The metrics of the cache in this process. Later declarations keep them. */
   readonly counters: CacheCounters
 }
@@ -313,11 +313,11 @@ function shown(option: unknown): string {
 }
 
 /** False if no read ever gets a stale value of this cache. Then a soft clear can drop all records at once. */
-export function mayBeStale({ isBare, staleWhileRevalidateMs, staleIfErrorMs }: CacheDefinition): boolean {
-  return isBare || staleWhileRevalidateMs > 0 || staleIfErrorMs > 0
+export function mayBeStale({ isUndeclared, staleWhileRevalidateMs, staleIfErrorMs }: CacheDefinition): boolean {
+  return isUndeclared || staleWhileRevalidateMs > 0 || staleIfErrorMs > 0
 }
 
-/** Every change that replaces a value waits for all backups, so a healthy backup has what the primary has (PROTOCOL Q2). */
+/** Every change that replaces a value waits for all backups, so a healthy backup has what the primary has (requests.md Q2). */
 export function hasCurrentBackups(definition: CacheDefinition): boolean {
   const { backups, backupAcks, load } = definition
   // Neither `refresh` nor a soft clear waits for backups.

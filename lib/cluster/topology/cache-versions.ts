@@ -1,5 +1,5 @@
 /**
- * The caches that are declared somewhere in the mesh, and the versions of each (PROTOCOL T8).
+ * The caches that are declared somewhere in the mesh, and the versions of each (deletes.md T8).
  *
  * During a deploy, two versions of a cache are in use side by side. Their values differ in shape, but come from the same
  * rows. So a change in one version has to reach the values of the other. The primary of a key has all versions of it. It
@@ -60,7 +60,8 @@ export class CacheVersions {
     links.down.on(peer => this.#suspended.delete(peer))
     links.listen(['declared'], (peer, { caches }) => this.#heard(peer, caches))
     catalog.declared.on(definition => {
-      const [told, cache] = [this.#declared.get(definition.namespace)?.members.get(self), declaredOf(definition)]
+      const told = this.#declared.get(definition.namespace)?.members.get(self)
+      const cache = declaredOf(definition)
       this.#heard(self, [cache])
       // An application may declare its cache anew for each request.
       if (JSON.stringify(told) !== JSON.stringify(cache)) this.#tell(links.peers(), [definition])

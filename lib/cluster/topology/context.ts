@@ -2,18 +2,18 @@
  * The context that every module of a member gets: clocks, links, answers about the mesh, and the declared caches. A
  * module names the parts that it uses with `Pick<Context, …>`.
  */
-import type { Client } from '../rpc/client.ts'
+import type { RpcClient } from '../rpc/client.ts'
 import type { Links } from '../rpc/links.ts'
 import type { Outbox } from '../rpc/outbox.ts'
 import type { Runtime } from '../rpc/runtime.ts'
-import type { Server } from '../rpc/server.ts'
+import type { RpcServer } from '../rpc/server.ts'
 import type { CacheCatalog } from './cache-definition.ts'
 import type { CacheVersions } from './cache-versions.ts'
 import type { Topology } from './topology.ts'
 
 export interface Context extends Runtime {
-  readonly client: Client
-  readonly server: Server
+  readonly client: RpcClient
+  readonly server: RpcServer
   readonly links: Links
   readonly outbox: Outbox
   readonly topology: Topology

@@ -5,7 +5,7 @@
  * turn, or before the next request is served. Until then the old table answers all questions. When the new table takes
  * effect, `changed` tells all other modules at once.
  *
- * Several views of one turn make one table. The exception is a departing data member (PROTOCOL S3):
+ * Several views of one turn make one table. The exception is a departing data member (placement.md S3):
  *
  *   1. This member is primary of k. T joins and takes k over. A caller deletes k at T, and T leaves.
  *   2. Without the table in between, this member would still be primary of k, and answer the deleted value.
@@ -26,7 +26,7 @@ import { RecentLosses } from './recent-losses.ts'
 
 /** Ranks in the table: the primary and up to three backups. */
 const RANKS = 4
-/** A partition passes from one living member to another within this time, also on a busy machine (PROTOCOL Q4). */
+/** A partition passes from one living member to another within this time, also on a busy machine (requests.md Q4). */
 const MOVE_MS_MAX = 1_500
 
 /** The difference between two partition tables, for this member. */
@@ -118,11 +118,14 @@ export class PartitionMap {
   }
 
   #bringTo(view: View): void {
-    const [viewBefore, before, nextBefore] = [this.view, this.table, this.next]
+    const viewBefore = this.view
+    const before = this.table
+    const nextBefore = this.next
     this.view = view
     const after = this.#tableOf(placedIn(view, 'now'), [before, nextBefore])
     this.next = this.#tableOf(placedIn(view, 'next'), [nextBefore, before, after])
-    const [earlier, later] = [this.#processes, processesIn(view)]
+    const earlier = this.#processes
+    const later = processesIn(view)
     this.#processes = later
     const joined = [...later.keys()].filter(id => earlier.get(id) !== later.get(id))
     const departed = [...earlier.keys()].filter(id => earlier.get(id) !== later.get(id))

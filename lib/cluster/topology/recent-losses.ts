@@ -1,5 +1,5 @@
 /**
- * Members that were lost at about the same time, and the keys that only they held (PROTOCOL Q8).
+ * Members that were lost at about the same time, and the keys that only they held (requests.md Q8).
  *
  * A crash and a split look the same from here. After a crash the records are gone. After a split they are still on the
  * other side:
@@ -58,7 +58,7 @@ export interface RecentLossesDeps {
   /** The members that have partitions. One that still reads its files has brought nothing back yet. */
   readonly countMembers: () => number
   readonly sinceStallMs: () => number
-  /** This member may have declared a death so much later, because it was starved (PROTOCOL M4). */
+  /** This member may have declared a death so much later, because it was starved (membership.md M4). */
   readonly deathDelayMs: () => number
   readonly nowMs: () => number
 }
@@ -178,7 +178,7 @@ export class RecentLosses {
     this.#restart = { members, backMs: this.#deps.nowMs() }
   }
 
-  /** The mesh clock has gone back (PROTOCOL C1). A time in the future would refuse writes for longer than a minute. */
+  /** The mesh clock has gone back (clock.md C1). A time in the future would refuse writes for longer than a minute. */
   rewind(): void {
     const nowMs = this.#deps.nowMs()
     this.#joinedMs = Math.min(this.#joinedMs, nowMs)

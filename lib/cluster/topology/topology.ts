@@ -11,7 +11,7 @@ import type { Membership } from '../membership/membership.ts'
 import { LEASE_MS } from '../membership/peer-state.ts'
 import { isPresentIn, type MemberRecord, type ViewChanges } from '../membership/view.ts'
 import type { PartitionTable } from '../placement/partition-table.ts'
-import type { Client } from '../rpc/client.ts'
+import type { RpcClient } from '../rpc/client.ts'
 import type { Links } from '../rpc/links.ts'
 import type { Runtime } from '../rpc/runtime.ts'
 import type { PartitionMap } from './partition-map.ts'
@@ -20,7 +20,7 @@ import type { RecentLosses } from './recent-losses.ts'
 export interface TopologyDeps extends Pick<Runtime, 'self' | 'mesh' | 'clock'> {
   /** This member refuses calls while it hears fewer members. */
   readonly minMembers: number
-  readonly client: Client
+  readonly client: RpcClient
   readonly links: Links
   readonly membership: Membership
   readonly partitionMap: PartitionMap
@@ -74,7 +74,7 @@ export class Topology {
   }
 
   /**
-   * Undefined if a request of the peer may be served now. A peer that counts as dead must first refute that (PROTOCOL M5).
+   * Undefined if a request of the peer may be served now. A peer that counts as dead must first refute that (membership.md M5).
    * It comes from the other side of a split, where this member may count as dead too.
    */
   whenRefuted(peer: PeerId): Promise<void> | undefined {
@@ -258,7 +258,7 @@ export class Topology {
     return peer === this.self ? this.isCertain() : this.#deps.links.has(peer)
   }
 
-  /** The peer is not cut off, and has answered its calls in time (PROTOCOL Q2). So it will answer a read. */
+  /** The peer is not cut off, and has answered its calls in time (requests.md Q2). So it will answer a read. */
   isHealthy(peer: PeerId): boolean {
     return !this.isCutOff(peer) && !this.#deps.client.isSilent(peer)
   }

@@ -41,8 +41,13 @@ const RECENT_MAX = 64
 const READ_BEFORE_MS = 60_000
 
 export const UNFILLED: PartitionFilter = {
-  ...{ bits: undefined, hashes: 0, salt: 0, filledAtMs: 0 },
-  ...{ recent: [], recentFromMs: 0, keptFromMs: Number.POSITIVE_INFINITY }
+  bits: undefined,
+  hashes: 0,
+  salt: 0,
+  filledAtMs: 0,
+  recent: [],
+  recentFromMs: 0,
+  keptFromMs: Number.POSITIVE_INFINITY
 }
 
 /** An empty filter for one partition of a cache with so many keys. Some partitions have more keys than others. */

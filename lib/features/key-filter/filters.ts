@@ -69,7 +69,7 @@ export class KeyFilters {
   }
 }
 
-/** All versions of a cache have the same rows, so they share the filter (PROTOCOL T8). */
+/** All versions of a cache have the same rows, so they share the filter (deletes.md T8). */
 export function filterKeyOf(namespace: string, partition: number): Key {
   return [withoutVersion(namespace), partition]
 }

@@ -27,7 +27,7 @@ import { GRACE_MS } from './quorum.ts'
 type Change = (before: PartitionFilter) => PartitionFilter | undefined
 
 export interface KeyFilterDeps
-  extends Pick<Modules, 'clock' | 'meshClock' | 'random' | 'log' | 'timeoutMs' | 'topology' | 'longCalls'> {
+  extends Pick<Modules, 'clock' | 'meshClock' | 'random' | 'log' | 'timeoutMs' | 'topology' | 'callTracker'> {
   /** The cache with the filters of all caches. */
   readonly filterCache: Pick<CacheHandle, 'update' | 'clear'>
   readonly filters: Pick<KeyFilters, 'isComplete'>
@@ -88,7 +88,9 @@ export class KeyFilterHandle implements KeyFilter<Key> {
       before => withKeys(before, added)
     ])
     const timeoutMs = callTimeoutMs(options) ?? this.#defaultTimeoutMs
-    await unlessAborted(options?.signal, () => this.#deps.longCalls.track(this.#change(definition, changes, timeoutMs)))
+    await unlessAborted(options?.signal, () =>
+      this.#deps.callTracker.track(this.#change(definition, changes, timeoutMs))
+    )
   }
 
   async clear(options?: CallOptions): Promise<void> {
@@ -97,7 +99,7 @@ export class KeyFilterHandle implements KeyFilter<Key> {
     await this.#deps.filterCache.clear({ prefix: [withoutVersion(namespace)], timeout, signal: options?.signal })
   }
 
-  /** A member that was lost a short time ago must be waited for (PROTOCOL F10). */
+  /** A member that was lost a short time ago must be waited for (loads.md F10). */
   get #defaultTimeoutMs(): number {
     return defaultTimeoutMs(this.#deps.timeoutMs) + GRACE_MS
   }

@@ -5,7 +5,7 @@
  *   here ─ says that it leaves ─▶ departed
  *     └─── is declared dead ────▶ lost ─ GRACE_MS later ─▶ departed; if it is alive, it has noticed the split too
  *
- * So no member denies a key for `GRACE_MS` after losing a member (PROTOCOL F10). After that,
+ * So no member denies a key for `GRACE_MS` after losing a member (loads.md F10). After that,
  * the majority goes on without the lost ones. The minority denies nothing and confirms no `add`, until the others are
  * back. If both halves are equal, the one with the lowest id is the majority. Otherwise every crash in a mesh of two
  * would switch the filter off, and not just half of them. A process that has certainly exited counts for no side, and
@@ -95,7 +95,8 @@ export class FilterQuorum {
   }
 
   #isMajority(): boolean {
-    const [present, lost] = [this.#present.size, this.#lost.size]
+    const present = this.#present.size
+    const lost = this.#lost.size
     if (present !== lost) return present > lost
     return lowest(this.#present) < lowest(this.#lost.keys())
   }

@@ -18,7 +18,7 @@ import { OriginChanges } from './origin-changes.ts'
 import { OriginWrites } from './origin-writes.ts'
 import { type PendingWrite, WriteBehind, type WriteBehindDeps } from './write-behind.ts'
 
-/** After this time, other regions may load the key without asking this one, and so get the old row (PROTOCOL R6). */
+/** After this time, other regions may load the key without asking this one, and so get the old row (regions.md R6). */
 const LATE_MS = 5_000
 
 export function originWrites(modules: Modules): Feature {

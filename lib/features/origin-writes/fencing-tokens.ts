@@ -1,5 +1,5 @@
 /**
- * Fencing tokens show the primary who is writing a key to the origin (PROTOCOL F7).
+ * Fencing tokens show the primary who is writing a key to the origin (loads.md F7).
  *
  * A write-through first writes the value to the origin, and then to the cache. Two callers may overtake each other in
  * between:
@@ -92,7 +92,8 @@ export class FencingTokens {
    * it out for ever.
    */
   refuses(namespace: string, key: string, exclusive: boolean): boolean {
-    const [name, nowMs] = [rowName(namespace, key), this.#deps.clock.monotonic()]
+    const name = rowName(namespace, key)
+    const nowMs = this.#deps.clock.monotonic()
     const isBusy = this.#isBusy(namespace, key, exclusive)
     if (exclusive) return isBusy || nowMs < (this.#reservedUntilMs.peek(name) ?? nowMs)
     if (isBusy) this.#reservedUntilMs.set(name, nowMs + RESERVED_MS)

@@ -1,10 +1,10 @@
 /**
- * Writes on their way to the origin whose key has moved (PROTOCOL F11). A previous primary, their *holder*, has queued
+ * Writes on their way to the origin whose key has moved (loads.md F11). A previous primary, their *holder*, has queued
  * them or has issued their fencing tokens. They stay there, because a call of `writer` may be running. The holder tells
  * the present primary of each one, until it has completed.
  *
  *   1. A queues 2, and the origin has 1. The key moves to B.
- *   2. A tells B of the write. It answers the question of B for its log only after that (PROTOCOL P3).
+ *   2. A tells B of the write. It answers the question of B for its log only after that (replication.md P3).
  *   3. B loads nothing, because it would get 1. It does not write 3 to the origin, because 2 would land over it.
  *   4. A has written 2 to the origin, and tells B.
  *
@@ -154,7 +154,7 @@ export class MovedWrites {
   }
 }
 
-/** All versions of a cache write the same row (PROTOCOL T8). */
+/** All versions of a cache write the same row (deletes.md T8). */
 export function rowName(namespace: string, key: string): string {
   return recordName(withoutVersion(namespace), key)
 }

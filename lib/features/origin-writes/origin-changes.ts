@@ -1,10 +1,17 @@
 /**
- * The part of the primary in a write that is for the origin too (PROTOCOL F7, F8). A write-behind is made as usual, and
+ * The part of the primary in a write that is for the origin too (loads.md F7, F8). A write-behind is made as usual, and
  * queued. A write-through is in the origin already, and is cached only if its fencing token is still good.
  */
 import type { StorableWrite } from '../../api/feature-calls.ts'
-import { type ChangeRules, type Changes, type Made, type Mark, only, type Target } from '../../cache/primary/changes.ts'
-import type { Clears } from '../../cache/primary/clears.ts'
+import {
+  type ChangeApplier,
+  type ChangeRules,
+  type Made,
+  type Mark,
+  only,
+  type Target
+} from '../../cache/primary/change-applier.ts'
+import type { ClearHandler } from '../../cache/primary/clear-handler.ts'
 import type { Primary } from '../../cache/primary/primary.ts'
 import type { Change, ChangeAnswer, ChangeOf, ChangeResult, MessageOf } from '../../cluster/rpc/messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
@@ -21,7 +28,7 @@ const ROW_DELETED: Mark = { isForRegions: true, negative: true }
 
 export interface OriginChangesDeps
   extends Pick<Context, 'meshClock' | 'stats' | 'topology' | 'versions' | 'tombstoneTtlMs'> {
-  readonly clears: Pick<Clears, 'softened'>
+  readonly clears: Pick<ClearHandler, 'softened'>
   readonly primary: Primary
   readonly store: Pick<Store, 'record' | 'put' | 'stampOf' | 'tombstoneOver'>
   readonly behind: WriteBehind
@@ -31,7 +38,7 @@ export interface OriginChangesDeps
 
 export class OriginChanges implements ChangeRules {
   readonly #deps: OriginChangesDeps
-  readonly #changes: Changes
+  readonly #changes: ChangeApplier
   readonly #tokens: FencingTokens
   /** The replies in the deduplication table whose writes this member has queued. */
   readonly #queued = new WeakSet<ChangeResult>()
@@ -150,7 +157,8 @@ export class OriginChanges implements ChangeRules {
     if ([namespace, ...versions.othersOf(namespace)].some(version => behind.hurry(version, key))) return refused('busy')
     const found = this.#changes.valueAt(request)
     if (exclusive && (found?.stamp ?? 0) !== request.expectedStamp) return refused('differs')
-    const [partition, stamp] = [topology.partitionOf(namespace, key), meshClock.stamp()]
+    const partition = topology.partitionOf(namespace, key)
+    const stamp = meshClock.stamp()
     const write = { namespace, key, partition, stamp, kind: exclusive ? 'exclusive' : 'shared' } as const
     const fencingToken = this.#tokens.open(write, lifeMs)
     return { state: 'open', fencingToken, stamp, ...reply }

@@ -1,5 +1,5 @@
 /**
- * Writes of caches with a `writer`: they go to the origin first, or later (PROTOCOL F7, F8).
+ * Writes of caches with a `writer`: they go to the origin first, or later (loads.md F7, F8).
  *
  *   through: fencing token from the primary ─▶ `writer` in this process ─▶ cached with the token ─▶ answer
  *              ├─ busy: another caller compares ─▶ again  ├─ failed ─▶ the key is left empty ─▶ ERR_MESH_WRITER
@@ -24,7 +24,7 @@ import { pause } from '../../base/async.ts'
 import { decodeKey } from '../../base/codec/keys.ts'
 import { isMeshError, MeshError } from '../../base/errors.ts'
 import { overloaded } from '../../cache/client/call-errors.ts'
-import type { CallLimits, Reads } from '../../cache/client/reads.ts'
+import type { CallLimits, ReadCoalescer } from '../../cache/client/read-coalescer.ts'
 import type { WriteClient } from '../../cache/client/write.ts'
 import { type ChangeOf, type MessageOf, OUTRIGHT, type ReplyTo } from '../../cluster/rpc/messages.ts'
 import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
@@ -43,7 +43,7 @@ export interface OriginWritesDeps
     Context,
     'clock' | 'random' | 'stats' | 'topology' | 'tracing' | 'throttledLog' | 'timeoutMs' | 'versions'
   > {
-  readonly reads: Pick<Reads, 'read'>
+  readonly reads: Pick<ReadCoalescer, 'read'>
   readonly tokens: Pick<FencingTokens, 'end'>
   readonly writeClient: WriteClient
 }
@@ -73,7 +73,8 @@ export class OriginWrites {
     { timeoutMs, signal }: CallLimits
   ): Promise<ReplyTo<W>> {
     const { clock, writeClient } = this.#deps
-    const [beganMs, callMs] = [clock.monotonic(), defaultTimeoutMs(this.#deps.timeoutMs)]
+    const beganMs = clock.monotonic()
+    const callMs = defaultTimeoutMs(this.#deps.timeoutMs)
     const limitsOf = (defaultMs: number): Limits => ({
       leftMs: () => Math.max(1, beganMs + (timeoutMs ?? defaultMs) - clock.monotonic()),
       signal

@@ -1,5 +1,5 @@
 /**
- * The writes that the origin does not have yet: only the latest one of each key (PROTOCOL F8).
+ * The writes that the origin does not have yet: only the latest one of each key (loads.md F8).
  *
  *   taken ─▶ waiting (delay) ─▶ due ─▶ writing ─▶ written ─▶ removed from the queue
  *              ▲                         ├─ a newer write was taken meanwhile ─▶ waiting
@@ -29,7 +29,7 @@ import { QueueSet } from '../../base/queue-set.ts'
 import { errorText } from '../../base/thrown.ts'
 import { Waiters } from '../../base/waiters.ts'
 import type { MessageOf } from '../../cluster/rpc/messages.ts'
-import type { BehindTerms, CacheDefinition, WriterFunction } from '../../cluster/topology/cache-definition.ts'
+import type { CacheDefinition, WriteBehindSettings, WriterFunction } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import { versionText } from '../../store/version.ts'
 import type { MovedWrites, OpenWrite } from './moved-writes.ts'
@@ -144,7 +144,7 @@ export class WriteBehind {
 
   /** Call it only if `hasCapacity` is true. */
   take(write: PendingWrite): void {
-    const terms = this.#termsOf(write.namespace) as BehindTerms
+    const terms = this.#termsOf(write.namespace) as WriteBehindSettings
     const queue = getOrMake(this.#queues, write.namespace, emptyQueue)
     // The memory of these bytes is freed or used again when the caller has its reply.
     const copy = { ...write, bytes: write.bytes?.slice() }
@@ -236,7 +236,7 @@ export class WriteBehind {
     this.#queues.clear()
   }
 
-  #termsOf(namespace: string): BehindTerms | undefined {
+  #termsOf(namespace: string): WriteBehindSettings | undefined {
     return this.#deps.catalog.definition(namespace)?.writeBehind
   }
 
@@ -353,7 +353,7 @@ export class WriteBehind {
     queued.failures = 0
     if (queued.write === write) return this.#remove(queued)
     const isUrgent = this.#tellIfMoved(queued) || this.#isLeaving || this.#isAwaited(queued)
-    this.#schedule(queued, isUrgent ? 0 : (definition.writeBehind as BehindTerms).delayMs)
+    this.#schedule(queued, isUrgent ? 0 : (definition.writeBehind as WriteBehindSettings).delayMs)
   }
 
   #failed(queued: QueuedWrite, tried: PendingWrite, error: Error, definition: CacheDefinition): void {
@@ -365,7 +365,7 @@ export class WriteBehind {
       error.message
     )
     if (queued.isOutdated) return this.#remove(queued)
-    const { retryForMs } = definition.writeBehind as BehindTerms
+    const { retryForMs } = definition.writeBehind as WriteBehindSettings
     const isUntried = queued.write.stamp !== tried.stamp
     if (isUntried || clock.monotonic() - queued.queuedAtMs < retryForMs)
       return this.#schedule(queued, this.#pauseMs(queued))

@@ -18,7 +18,7 @@ import { PARTITIONS } from '../../cluster/placement/hash.ts'
 import { namesBytes } from '../../cluster/rpc/frame.ts'
 import type { Topology } from '../../cluster/topology/topology.ts'
 import type { DedupTable } from '../../replication/dedup-table.ts'
-import type { Partitions } from '../../replication/partitions.ts'
+import type { Replicator } from '../../replication/replicator.ts'
 import type { LogState } from '../../replication/state/entries.ts'
 import { bytesOfEntry } from '../../replication/state/entries.ts'
 import { IN_PLACE } from '../../store/record.ts'
@@ -37,7 +37,7 @@ const NONE: readonly never[] = []
 
 export interface DiskFollowerDeps {
   readonly store: Pick<Store, 'lastPosition' | 'changesIn' | 'rangeTombstonesSince' | 'changeFeed'>
-  readonly partitions: Pick<Partitions, 'historyOf' | 'logOf' | 'removals' | 'cut'>
+  readonly partitions: Pick<Replicator, 'historyOf' | 'logOf' | 'removals' | 'cut'>
   readonly dedupTable: Pick<DedupTable, 'writesOf'>
   readonly topology: Pick<Topology, 'state'>
   /** Undefined if that is unknown (`persisted-caches.ts`). */

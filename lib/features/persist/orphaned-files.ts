@@ -1,5 +1,5 @@
 /**
- * Removes the files that no process has taken over (PROTOCOL D5). Each deploy with an overlap leaves some. They take space,
+ * Removes the files that no process has taken over (persistence.md D5). Each deploy with an overlap leaves some. They take space,
  * keep deleted values on the disk, and may bring these back at a later start.
  *
  * A member counts the time by its own clock. The dates of files would be wrong after a long downtime.
@@ -41,7 +41,8 @@ export class OrphanedFiles {
   async #sweep(): Promise<void> {
     const { clock, disk, store } = this.#deps
     const names = await disk.listOrphaned()
-    const [before, nowMs] = [this.#keptUntilMs, clock.monotonic()]
+    const before = this.#keptUntilMs
+    const nowMs = clock.monotonic()
     // Files from before this member may belong to a process that comes back late from a restart of all (D2).
     const keepMs = Math.max(TOGETHER_MS_MAX, before === undefined ? store.tombstoneTtlMs : 0)
     // Newer files must not go first, because the next process would then take older ones.

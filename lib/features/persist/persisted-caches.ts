@@ -1,5 +1,5 @@
 /**
- * Which caches belong on the disk (PROTOCOL D1). A declaration decides. But records outlive the processes that have
+ * Which caches belong on the disk (persistence.md D1). A declaration decides. But records outlive the processes that have
  * declared their cache, and an application may declare it only at its first use. So members pass the answer on:
  *
  *   a declaration ─▶ this member ─▶ each new peer, while this member has records of the cache

@@ -8,7 +8,7 @@
  * positions. So a new primary learns what each of them is worth, as after a split (`replication/state/partition.ts`).
  *
  * That holds only if the mesh has stopped meanwhile. One that has gone on may have lost a tombstone with another member, and
- * an old file would bring the deleted value back. So members know since when their mesh serves (PROTOCOL D2).
+ * an old file would bring the deleted value back. So members know since when their mesh serves (persistence.md D2).
  */
 import { waitUntil } from '../../base/async.ts'
 import { Malformed } from '../../base/bytes.ts'
@@ -44,7 +44,7 @@ interface Restored {
 }
 
 export class Persistence {
-  /** This member cannot say yet what is in its files, so others wait for it (PROTOCOL D3). */
+  /** This member cannot say yet what is in its files, so others wait for it (persistence.md D3). */
   isReturning = true
   readonly writer: DiskWriter
   readonly #deps: PersistenceDeps
@@ -158,7 +158,7 @@ export class Persistence {
     return undefined
   }
 
-  /** A mesh serves, and keeps no deletes of this cache or version on its disks (PROTOCOL D2). */
+  /** A mesh serves, and keeps no deletes of this cache or version on its disks (persistence.md D2). */
   #isVoid(namespace: string): boolean {
     const { topology, versions, self } = this.#deps
     if (!topology.isServed()) return false
@@ -187,7 +187,7 @@ export class Persistence {
     return topology.isServed() && servesSinceMs === topology.servesSinceMs()
   }
 
-  /** A new mesh has served without these files for so long that it may have forgotten a clear (PROTOCOL D2). */
+  /** A new mesh has served without these files for so long that it may have forgotten a clear (persistence.md D2). */
   #isTooLate({ atMs }: DiskFrame): boolean {
     const { topology, meshClock, store, settings } = this.#deps
     // With `minMembers`, the mesh may only have waited for this member.
@@ -226,7 +226,7 @@ export class Persistence {
       }
     } finally {
       const closing = Promise.resolve(iterator.return?.())
-      // The file closes only after a read that hangs. The primaries must not wait for that read twice (PROTOCOL D3).
+      // The file closes only after a read that hangs. The primaries must not wait for that read twice (persistence.md D3).
       if (isReading) closing.catch(err => this.#deps.log.debug({ err }, 'a file could not be closed'))
       else await this.#inTime(closing)
     }

@@ -42,7 +42,7 @@ export class Replay {
     this.#deps = deps
     // There may be less memory than before.
     deps.partitions.removals.emptied.on(partition => this.#logs.delete(partition))
-    // The partition has no log yet, so it cannot remember the purge (PROTOCOL P7).
+    // The partition has no log yet, so it cannot remember the purge (replication.md P7).
     deps.partitions.removals.purged.on(({ partition, position, purge }) => {
       const log = this.#logs.get(partition)
       if (log !== undefined)
@@ -55,7 +55,7 @@ export class Replay {
     const { atMs, checkpoints, tombstones, parts } = frame
     // `undo` cannot take a clear back, so the clock must stay above it. It would cover all new values otherwise.
     for (const { stamp } of tombstones) this.#raiseClock(stampMs(stamp))
-    // The clock may have gone back between two frames (PROTOCOL C1).
+    // The clock may have gone back between two frames (clock.md C1).
     store.rewind(atMs)
     for (const checkpoint of checkpoints) store.changeFeed?.checkpoints?.read(checkpoint)
     // The files go by partition, so a write may come before the eviction that has made room for it.
@@ -121,7 +121,7 @@ export class Replay {
     const { partition, namespace, backups } = record
     this.namespaces.add(namespace)
     if (isVoid(namespace)) {
-      // Other copies of this log may have brought the record back, and deletes would not reach it there (PROTOCOL D2).
+      // Other copies of this log may have brought the record back, and deletes would not reach it there (persistence.md D2).
       partitions.removals.cleared(partition, position, { namespace, stamp: VOID_STAMP, backups }, false)
       store.drop(namespace, record.key)
       this.hasVoidRecords = true
@@ -138,7 +138,7 @@ export class Replay {
   /** The logs count from now on, as those of a member that was paused. */
   async end(atMs: number): Promise<void> {
     const { store, clock, meshClock, partitions } = this.#deps
-    // A crash loop would move the clock further ahead with each start (PROTOCOL D4).
+    // A crash loop would move the clock further ahead with each start (persistence.md D4).
     if (isFarAhead(atMs, clock.wall())) await pause(clock, CLOCK_AHEAD_MS)
     // New versions must be above those in the files, even if the clock of this machine was set back.
     this.#raiseClock(atMs, CLOCK_AHEAD_MS)
@@ -148,7 +148,7 @@ export class Replay {
       store.expire(atMs)
       await pause(clock, 0)
     }
-    // Members that have left earlier may not have heard of them (PROTOCOL T5).
+    // Members that have left earlier may not have heard of them (deletes.md T5).
     store.prolongRangeTombstones(meshClock.now() - atMs)
     for (const [partition, log] of this.#logs) partitions.restored(partition, log)
     this.#logs.clear()

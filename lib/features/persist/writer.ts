@@ -279,7 +279,8 @@ export class DiskWriter {
   /** Members that stop together leave one after the other, and all of them will be back. So the highest number counts. */
   #countMembers(): number {
     const { clock, topology } = this.#deps
-    const [count, nowMs] = [countWithKeys(topology.members()), clock.monotonic()]
+    const count = countWithKeys(topology.members())
+    const nowMs = clock.monotonic()
     if (count >= this.#members.count || nowMs - this.#members.atMs > MEMBERS_MS) this.#members = { count, atMs: nowMs }
     return this.#members.count
   }

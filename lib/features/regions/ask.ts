@@ -26,7 +26,7 @@ export interface Question {
 }
 
 /**
- * True while this region may be split (PROTOCOL R6). The other side may have changed the row, and an old value would stay
+ * True while this region may be split (regions.md R6). The other side may have changed the row, and an old value would stay
  * for its whole TTL. So this region neither asks nor answers others. Caches with `'copy'` have no origin, and still do.
  */
 export function mustLoadAlone(

@@ -1,5 +1,5 @@
 /**
- * Keeps in the files of a member what other regions have heard (PROTOCOL R9). A *checkpoint* has the same cursors and clears
+ * Keeps in the files of a member what other regions have heard (regions.md R9). A *checkpoint* has the same cursors and clears
  * that members tell each other. The disk writes it as bytes, and hands it back at the next start.
  *
  *     wire version u8 · region · since when it serves · cursors that have changed · unacknowledged clears ·

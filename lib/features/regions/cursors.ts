@@ -1,5 +1,5 @@
 /**
- * How far another region has each log, and of which caches it will never hear some changes (PROTOCOL R2, R3).
+ * How far another region has each log, and of which caches it will never hear some changes (regions.md R2, R3).
  *
  * The primary of a partition moves its cursor, and announces it to the other members. So the next primary goes on from
  * there. A position names its epoch, so it counts for any other log only up to the fork.
@@ -9,7 +9,7 @@ import type { PeerId } from '../../base/ports/transport.ts'
 import { PARTITIONS } from '../../cluster/placement/hash.ts'
 import type { MessageOf } from '../../cluster/rpc/messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
-import type { Partitions } from '../../replication/partitions.ts'
+import type { Replicator } from '../../replication/replicator.ts'
 import { forkOf, type History, isBefore, isSameEpoch, lastEpoch, NO_EPOCH } from '../../replication/state/history.ts'
 import { ALL_CACHES } from '../../store/range-tombstones.ts'
 import { NO_END } from '../../store/scan.ts'
@@ -23,7 +23,7 @@ export type Progress = Omit<MessageOf<'regionPositions'>, 'type'>
 export type Cursor = Progress['positions'][number]
 
 export interface CursorsDeps extends Pick<Context, 'topology'> {
-  readonly partitions: Pick<Partitions, 'isTaken' | 'historyOf' | 'logOf'>
+  readonly partitions: Pick<Replicator, 'isTaken' | 'historyOf' | 'logOf'>
 }
 
 export class Cursors {
@@ -196,9 +196,7 @@ export function isWorthTelling({ position, forgotten }: Cursor): boolean {
 }
 
 function isBehind(a: Cursor, b: Cursor): boolean {
-  const [first, second] = [
-    { stamp: a.epoch, member: a.member },
-    { stamp: b.epoch, member: b.member }
-  ]
+  const first = { stamp: a.epoch, member: a.member }
+  const second = { stamp: b.epoch, member: b.member }
   return isSameEpoch(first, second) ? a.position < b.position : isBefore(first, second)
 }

@@ -1,5 +1,5 @@
 /**
- * Makes the changes of other regions, at the primary in this one (PROTOCOL R1).
+ * Makes the changes of other regions, at the primary in this one (regions.md R1).
  *
  * Most caches only drop their value, and the next read loads it. With `regions: 'copy'`, the value comes with the change.
  * Then the later version wins, or what `merge` makes of both, as after a split.
@@ -10,7 +10,7 @@ import { CACHE_ONLY, type Change, type MessageOf, OUTRIGHT } from '../../cluster
 import { keepTermsOf } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import { SAME_END_MS } from '../../replication/log.ts'
-import type { Partitions } from '../../replication/partitions.ts'
+import type { Replicator } from '../../replication/replicator.ts'
 import { expiryFrom, freshUntil } from '../../store/lifetime.ts'
 import type { RangeTombstone } from '../../store/range-tombstones.ts'
 import { ASIDE, type StoredRecord } from '../../store/record.ts'
@@ -33,7 +33,7 @@ export interface ForeignChangesDeps extends Pick<Context, 'catalog' | 'versions'
   >
   readonly softClears: Pick<Store, 'tombstoneOver'>
   readonly primary: Pick<Primary, 'perform' | 'loads'>
-  readonly partitions: Pick<Partitions, 'mergeValues'>
+  readonly partitions: Pick<Replicator, 'mergeValues'>
   /**
    * The application has just started, and may still declare caches. Only then this member knows how to decide between two values.
    */
@@ -164,7 +164,7 @@ export class ForeignChanges {
   ): boolean {
     const { store, primary, versions, topology } = this.#deps
     const isLater = own !== undefined && own.stamp >= stamp
-    // Regions share no fencing tokens, so the later write may have reached the origin first (PROTOCOL F7).
+    // Regions share no fencing tokens, so the later write may have reached the origin first (loads.md F7).
     if (isLater && own.isForRegions && versions.declared(namespace)?.hasWriter === false) return false
     const all = topology.versionsOf(namespace)
     // The values are gone already. But a load that runs may have read the old row.
@@ -208,11 +208,11 @@ export class ForeignChanges {
 
   #lastsLonger(value: ForeignChange['value'], own: StoredRecord): boolean {
     if (value === undefined) return false
-    // The copy has expired here, and its tombstone may last longer than the touched value (PROTOCOL C3).
+    // The copy has expired here, and its tombstone may last longer than the touched value (clock.md C3).
     return own.kind === 'tombstone' || value.freshUntilMs > freshUntil(own) + SAME_END_MS
   }
 
-  /** The other region may not know the versions of the cache that are in use here (PROTOCOL T8). */
+  /** The other region may not know the versions of the cache that are in use here (deletes.md T8). */
   clear(tombstone: RangeTombstone, isCopiedThere: boolean): void {
     for (const namespace of this.#deps.topology.versionsOf(tombstone.namespace))
       this.#clearVersion({ ...tombstone, namespace }, isCopiedThere && namespace === tombstone.namespace)
@@ -241,7 +241,7 @@ export class ForeignChanges {
     // A cut stops the replica too, so all rows up to now may be old. But values that cannot be loaded again must stay.
     const lateMs = versions.isLoadable(namespace) ? Number.POSITIVE_INFINITY : REPLICA_MS_MAX
     const coveredStamp = keepsStamp ? stamp : stamp + stampOf(lateMs)
-    // The new tombstone may replace `known`. If it is told again (PROTOCOL R8), it must cover both clears.
+    // The new tombstone may replace `known`. If it is told again (regions.md R8), it must cover both clears.
     const foreignStamp = Math.max(stamp, known?.foreignStamp ?? known?.stamp ?? 0)
     const own = { stamp: Math.min(meshClock.stamp(), coveredStamp), atMs: meshClock.now(), foreignStamp }
     store.addRangeTombstone({ ...clear, ...own })

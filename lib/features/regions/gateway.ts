@@ -10,7 +10,7 @@ import { PARTITIONS } from '../../cluster/placement/hash.ts'
 import type { MessageOf } from '../../cluster/rpc/messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import { digestOf } from '../../replication/log.ts'
-import type { Partitions } from '../../replication/partitions.ts'
+import type { Replicator } from '../../replication/replicator.ts'
 import { ALL_CACHES } from '../../store/range-tombstones.ts'
 import { ASIDE } from '../../store/record.ts'
 import type { RecordKey } from '../../store/scan.ts'
@@ -27,7 +27,7 @@ type Part = MessageOf<'regionChanges'>['parts'][number]
 
 export interface GatewayDeps extends AnswerDeps, Pick<Context, 'links' | 'timeoutMs'> {
   readonly store: Pick<Store, 'namesIn' | 'lastPosition'>
-  readonly partitions: Pick<Partitions, 'isCaughtUp' | 'confirm' | 'spreadTombstones'>
+  readonly partitions: Pick<Replicator, 'isCaughtUp' | 'confirm' | 'spreadTombstones'>
   readonly changes: ForeignChanges
   readonly holders: Pick<Holders, 'unconfirmedOf' | 'afterConfirmed'>
   /** Whether this region has heard of all changes in the others, except for one of them. */

@@ -23,7 +23,7 @@ import type { MessageOf } from '../../cluster/rpc/messages.ts'
 import { isCounter } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import { digestOf } from '../../replication/log.ts'
-import type { Partitions } from '../../replication/partitions.ts'
+import type { Replicator } from '../../replication/replicator.ts'
 import type { History } from '../../replication/state/history.ts'
 import { freshUntil } from '../../store/lifetime.ts'
 import { type RangeTombstone, RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
@@ -84,7 +84,7 @@ export interface RegionFollowerDeps
     Store,
     'changesIn' | 'lastPosition' | 'rangeTombstonesSince' | 'namesIn' | 'stampOf' | 'isUnacknowledged'
   >
-  readonly partitions: CursorsDeps['partitions'] & Pick<Partitions, 'isCaughtUp'>
+  readonly partitions: CursorsDeps['partitions'] & Pick<Replicator, 'isCaughtUp'>
 }
 
 export class RegionFollower {
@@ -220,7 +220,9 @@ export class RegionFollower {
 
   /** Those of them that the files may lack. After a confirmation, they replace the clears in the files. */
   takeUnsavedClears(): { readonly clears: readonly RangeTombstone[]; readonly replacesClears: boolean } {
-    const [saved, replacesClears, { tombstones }] = [this.#savedClears, this.#hasConfirmedClears, this.#clears]
+    const saved = this.#savedClears
+    const replacesClears = this.#hasConfirmedClears
+    const { tombstones } = this.#clears
     this.#savedClears = { of: this.#clears, added: tombstones.addedTotal }
     this.#hasConfirmedClears = false
     const addsToSaved = saved?.of === this.#clears && !replacesClears
@@ -493,7 +495,7 @@ export function modeOf({ versions }: Pick<Context, 'versions'>, namespace: strin
   return isCounter(namespace) ? 'none' : versions.regionsOf(namespace)
 }
 
-/** This region raises the stamp of a foreign tombstone. Other regions must get the original one (PROTOCOL R4). */
+/** This region raises the stamp of a foreign tombstone. Other regions must get the original one (regions.md R4). */
 export function withFirstStamp(tombstone: RangeTombstone): RangeTombstone {
   return { ...tombstone, stamp: tombstone.foreignStamp ?? tombstone.stamp }
 }

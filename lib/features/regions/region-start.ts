@@ -1,5 +1,5 @@
 /**
- * The start of a region, at both ends (PROTOCOL R8). A region whose processes all exited has lost what it was told, and no
+ * The start of a region, at both ends (regions.md R8). A region whose processes all exited has lost what it was told, and no
  * other one notices that. So each member that starts tells the others since when its region serves, and asks for the rest.
  *
  *   here ── serves since 9:14 ─▶ contact there ─▶ all members there: 9:14 is new, so tell everything again
@@ -24,7 +24,7 @@ const ANSWER_MS_MAX = 3_000
 const ALONE_MS = 5_000
 /** Forgotten changes are told by then, and all members have heard so. */
 const FORGOTTEN_MS_MAX = 10_000
-/** No write is refused for longer after the start, as after a loss of replicas (PROTOCOL Q8). */
+/** No write is refused for longer after the start, as after a loss of replicas (requests.md Q8). */
 const SYNC_WAIT_MS_MAX = 60_000
 
 export interface RegionStartDeps
@@ -88,7 +88,7 @@ export class RegionStart {
     }
   }
 
-  /** The other region would send all its copies again, also those whose deletes are forgotten here (PROTOCOL R9). */
+  /** The other region would send all its copies again, also those whose deletes are forgotten here (regions.md R9). */
   #mustTellFirst(follower: RegionFollower): boolean {
     const { clock, meshClock } = this.#deps
     const linkedMs = this.#linkedMs.get(follower) ?? clock.monotonic()

@@ -10,7 +10,7 @@ import type { PeerId } from '../../base/ports/transport.ts'
 import type { MessageOf } from '../../cluster/rpc/messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import { WAIT_MS_MAX } from '../../replication/backup-waits.ts'
-import type { Partitions } from '../../replication/partitions.ts'
+import type { Replicator } from '../../replication/replicator.ts'
 import type { Store } from '../../store/store.ts'
 import type { RegionFollower } from './region-follower.ts'
 
@@ -23,7 +23,7 @@ type Regions = MessageOf<'waitForRegions'>['regions']
 
 export interface RegionWaitsDeps extends Pick<Context, 'clock' | 'meshClock' | 'client' | 'server' | 'topology'> {
   readonly store: Pick<Store, 'lastPosition'>
-  readonly partitions: Pick<Partitions, 'syncing'>
+  readonly partitions: Pick<Replicator, 'syncing'>
   readonly followers: readonly RegionFollower[]
   /** The names of the other regions. A member without keys has no followers for them. */
   readonly others: readonly string[]

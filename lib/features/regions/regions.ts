@@ -11,13 +11,13 @@ import type { Gauges } from '../../base/observe/stats.ts'
 import type { Cancel } from '../../base/ports/runtime.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { LoadResult } from '../../cache/loading/run-loader.ts'
-import type { Clears } from '../../cache/primary/clears.ts'
+import type { ClearHandler } from '../../cache/primary/clear-handler.ts'
 import type { Primary } from '../../cache/primary/primary.ts'
 import type { MessageOf } from '../../cluster/rpc/messages.ts'
 import { CHANGES_MAX } from '../../cluster/rpc/region-messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
-import type { Life } from '../../member/feature.ts'
-import type { Partitions } from '../../replication/partitions.ts'
+import type { Lifecycle } from '../../member/feature.ts'
+import type { Replicator } from '../../replication/replicator.ts'
 import type { ChangeFeed } from '../../store/memory-limit.ts'
 import { type RangeTombstone, RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
 import { ASIDE, type StoredRecord } from '../../store/record.ts'
@@ -57,18 +57,18 @@ export interface RegionsDeps
   readonly others: readonly string[]
   readonly primary: Primary
   readonly store: Store
-  readonly partitions: Partitions
-  readonly clears: Pick<Clears, 'softened'>
+  readonly partitions: Replicator
+  readonly clears: Pick<ClearHandler, 'softened'>
 }
 
-export class Regions implements ChangeFeed, Life {
+export class Regions implements ChangeFeed, Lifecycle {
   readonly #deps: RegionsDeps
   readonly contacts: Contacts
   readonly #followers: readonly RegionFollower[]
   readonly waits: RegionWaits
   readonly #start: RegionStart
   readonly checkpoints: Checkpoints
-  /** Other regions may have keys that this one lacks. So a soft clear is a plain one for their values (PROTOCOL R4). */
+  /** Other regions may have keys that this one lacks. So a soft clear is a plain one for their values (regions.md R4). */
   readonly #softClears: RangeTombstones
   /** Regions that have lagged behind for so long that a warning was logged. */
   readonly #late = new Set<string>()
@@ -119,7 +119,7 @@ export class Regions implements ChangeFeed, Life {
 
   /**
    * The winning record may not be a cross-region change, for example a loaded value. With copies, some region sends it
-   * (PROTOCOL R3).
+   * (regions.md R3).
    */
   #lost(change: StoredRecord): void {
     const { store, primary } = this.#deps
@@ -144,10 +144,10 @@ export class Regions implements ChangeFeed, Life {
     const lateMs = this.#deps.tombstoneTtlMs / 2
     // A region would take a forgotten clear for a new one. Checkpoints and peers name the old clears that it lacks.
     if (this.#deps.meshClock.now() - atMs > Math.min(lateMs, NEW_CLEAR_MS_MAX)) return
-    // A third region may have forgotten a late clear, and taken older copies from this one since (PROTOCOL R4).
+    // A third region may have forgotten a late clear, and taken older copies from this one since (regions.md R4).
     const isForRegions =
       foreignStamp === undefined || (this.#followers.length > 1 && atMs - stampMs(foreignStamp) > lateMs)
-    // A folded tombstone covers more than was cleared. The followers keep the exact ones (PROTOCOL R4).
+    // A folded tombstone covers more than was cleared. The followers keep the exact ones (regions.md R4).
     if (!isForRegions || tombstone.isFolded || modeOf(this.#deps, namespace) === 'none') return
     for (const follower of this.#followers) follower.cleared(withFirstStamp(tombstone))
   }
@@ -252,7 +252,7 @@ export class Regions implements ChangeFeed, Life {
   }
 
   /**
-   * Asks another region for a value (PROTOCOL R6). `onEnd` gets undefined if there is none. Undefined if this region should
+   * Asks another region for a value (regions.md R6). `onEnd` gets undefined if there is none. Undefined if this region should
    * load it itself.
    */
   ask({ namespace, key }: RecordKey, onEnd: (result: LoadResult | undefined) => void): Cancel | undefined {

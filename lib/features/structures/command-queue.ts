@@ -1,5 +1,5 @@
 /**
- * Commands of other members that wait at their primary (PROTOCOL Q10).
+ * Commands of other members that wait at their primary (requests.md Q10).
  *
  * A request may bring hundreds of commands, and each may decode or return a large value. In one turn they would stop this
  * process for seconds, and their replies would not fit into the link.
@@ -15,7 +15,7 @@
 import { recordName } from '../../base/bytes.ts'
 import { uncompressedLength } from '../../base/codec/compression.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
-import type { ChangeQueue } from '../../cache/primary/changes.ts'
+import type { ChangeQueue } from '../../cache/primary/change-applier.ts'
 import { changeBytes } from '../../cluster/rpc/frame.ts'
 import type { Change, ChangeOf, SignedChange } from '../../cluster/rpc/messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
@@ -125,7 +125,7 @@ export class CommandQueue implements ChangeQueue {
     this.#workedBytes = 0
     // A peer goes to the end of the map after each change, so the loop comes to it again.
     for (const [peer, queue] of this.#queues) {
-      // After a stall, another member may be primary (PROTOCOL M6).
+      // After a stall, another member may be primary (membership.md M6).
       if (this.#isTurnOver || !topology.isCertain()) break
       if (!outbox.hasCapacityForAnswer(peer)) continue
       this.#queues.delete(peer)

@@ -2,7 +2,7 @@
 
 import { compressed, withCompression } from '../../base/codec/compression.ts'
 import { defaultCodec, type ValueCodec } from '../../base/codec/values.ts'
-import { type Changes, type Made, only } from '../../cache/primary/changes.ts'
+import { type ChangeApplier, type Made, only } from '../../cache/primary/change-applier.ts'
 import type { Change, ChangeOf, ChangeResult, MessageOf } from '../../cluster/rpc/messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import { type Expiry, expiryFrom, expiryWithTags, expiryWithTtl, freshUntil } from '../../store/lifetime.ts'
@@ -13,7 +13,7 @@ import { LiveValues } from './live-values.ts'
 import { run, type Written } from './run.ts'
 
 export interface CommandRunnerDeps extends Pick<Context, 'compressor' | 'meshClock' | 'random'> {
-  readonly changes: Changes
+  readonly changes: ChangeApplier
   readonly queue: Pick<CommandQueue, 'worked'>
 }
 

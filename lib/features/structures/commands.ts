@@ -19,7 +19,7 @@ import * as streams from './streams/streams.ts'
 import * as strings from './strings.ts'
 
 /**
- * - `enlarges`: the command can turn a small value into a large value or a large reply (PROTOCOL Q10).
+ * - `enlarges`: the command can turn a small value into a large value or a large reply (requests.md Q10).
  * - `readsOrWrites`: it may return a large value and change nothing, but write in a second run (Q10).
  * - `readsTime`, `readsType`: it suits a cache with `writer` or `tags`. The time needs no decoding, so any `codec` suits.
  */
@@ -31,7 +31,7 @@ const MANY = Number.POSITIVE_INFINITY
 const COMMANDS: Readonly<Record<CommandName, Row>> = {
   GET: [0, 0, strings.get],
   EXISTS: [0, 0, (_, held) => ({ reply: held === undefined ? 0 : 1 })],
-  // A running load, another version or another region may have a value that is missing here (PROTOCOL T1).
+  // A running load, another version or another region may have a value that is missing here (deletes.md T1).
   DEL: [0, 0, (_, held) => ({ reply: held === undefined ? 0 : 1, change: 'delete' })],
   TTL: [0, 0, timeLeft(1_000), 'readsTime'],
   PTTL: [0, 0, timeLeft(1), 'readsTime'],

@@ -17,7 +17,8 @@ export function sumOf(a: string, b: string, refusal = NOT_A_NUMBER): string {
   const more = unitsOf(b, NOT_A_NUMBER)
   const total = unitsOf(a, refusal) + more
   const digits = String(total < 0n ? -total : total).padStart(DIGITS + 1, '0')
-  const [whole, fraction] = [digits.slice(0, -DIGITS), digits.slice(-DIGITS).replace(/0+$/, '')]
+  const whole = digits.slice(0, -DIGITS)
+  const fraction = digits.slice(-DIGITS).replace(/0+$/, '')
   return `${total < 0n ? '-' : ''}${whole}${fraction === '' ? '' : `.${fraction}`}`
 }
 

@@ -78,10 +78,12 @@ export const removeItems: Command = ([given, value], held) => {
   const count = integerOf(given)
   const items = partsOf('list', held)
   const chosen = placesOf(items, value as Buffer, count < 0, Math.abs(count) || items.length)
-  const [one, other] = [chosen[0], chosen.at(-1)]
+  const one = chosen[0]
+  const other = chosen.at(-1)
   if (one === undefined || other === undefined) return { reply: 0 }
   const removed = new Set(chosen)
-  const [first, last] = [Math.min(one, other), Math.max(one, other)]
+  const first = Math.min(one, other)
+  const last = Math.max(one, other)
   const between = items.slice(first, last + 1).filter((_, i) => !removed.has(first + i))
   return { reply: removed.size, ...edited('list', held, [[first, last + 1 - first, ...between]]) }
 }
@@ -121,7 +123,8 @@ function findOptionsOf(options: CommandArguments) {
   let [rank, longest]: [number, number] = [1, 0]
   let count: number | undefined
   for (let i = 0; i < options.length; i += 2) {
-    const [word, given] = [wordOf(options[i]), options[i + 1]]
+    const word = wordOf(options[i])
+    const given = options[i + 1]
     if (given === undefined || !['RANK', 'COUNT', 'MAXLEN'].includes(word)) throw new Refusal(SYNTAX_ERROR)
     const number = word === 'RANK' ? integerOf(given) : countOf(given, `ERR ${word} can't be negative`)
     if (word === 'RANK') rank = number

@@ -43,7 +43,8 @@ const BOUNDS = {
 
 /** The first place in a list where this holds. It must hold for all places behind it too. */
 export function firstPlace<T>(items: readonly T[], holds: (item: T) => boolean): number {
-  let [from, to] = [0, items.length]
+  let from = 0
+  let to = items.length
   while (from < to) {
     const middle = (from + to) >>> 1
     if (holds(items[middle] as T)) to = middle
@@ -59,7 +60,8 @@ export type Places = readonly [start: number, end: number]
 export type Select = (members: readonly Ranked[]) => Places
 
 export function selectBetween(by: keyof typeof BOUNDS, low: Buffer, high: Buffer): Select {
-  const [from, to] = [BOUNDS[by](low), BOUNDS[by](high)]
+  const from = BOUNDS[by](low)
+  const to = BOUNDS[by](high)
   return members => {
     const start = firstPlace(members, member => from.compare(member) >= (from.isOpen ? 1 : 0))
     const end = firstPlace(members, member => to.compare(member) >= (to.isOpen ? 0 : 1))
@@ -69,7 +71,8 @@ export function selectBetween(by: keyof typeof BOUNDS, low: Buffer, high: Buffer
 
 /** Both ends belong to the range, and a negative one counts from the end. */
 export function placesBetween(first: Buffer | undefined, last: Buffer | undefined) {
-  const [from, to] = [integerOf(first), integerOf(last)]
+  const from = integerOf(first)
+  const to = integerOf(last)
   return ({ length }: readonly unknown[]): Places => {
     const start = from < 0 ? Math.max(0, from + length) : Math.min(from, length)
     const end = to < 0 ? to + length + 1 : Math.min(to + 1, length)

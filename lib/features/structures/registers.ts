@@ -14,7 +14,8 @@ export const INDEX_BITS = 14
 export const REGISTERS = 2 ** INDEX_BITS
 
 const MAGIC = 'HYLL'
-const [DENSE, SPARSE] = [0, 1]
+const DENSE = 0
+const SPARSE = 1
 const HEADER_BYTES = 16
 const DENSE_BYTES = HEADER_BYTES + (REGISTERS * 6) / 8
 /** As in Redis. It is enough for about 1,600 elements. */

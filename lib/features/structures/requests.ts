@@ -79,7 +79,7 @@ export function bytesOfArgument(given: unknown, { name }: CacheDefinition): Uint
   )
 }
 
-/** The primary knows the write, but its reply was too large to keep, or to travel with the record (PROTOCOL Q1). */
+/** The primary knows the write, but its reply was too large to keep, or to travel with the record (requests.md Q1). */
 export function lostReply({ name }: CacheDefinition, key: Key, command: string): MeshError {
   return new MeshError(
     'ERR_MESH_TIMEOUT',

@@ -67,7 +67,8 @@ export const addScores: Command = (given, held) => {
   const [isNew, isOld, isHigher, isLower] = ['NX', 'XX', 'GT', 'LT'].map(word => options.has(word))
   const scores = partsOf('zset', held)
   const changes = new Map<string, number>()
-  let [added, updated] = [0, 0]
+  let added = 0
+  let updated = 0
   let sum: number | undefined
   for (const [member, given] of pairs) {
     const old = changes.get(member) ?? scores.get(member)
@@ -170,7 +171,8 @@ function rangeOptionsOf(given: CommandArguments, fixed: readonly string[]) {
   const options = [...fixed.map(word => Buffer.from(word)), ...given]
   let [by, isReversed, withScores]: [Order, boolean, boolean] = ['place', false, false]
   // Redis takes a count of -1 for none, also where it allows none.
-  let [offset, count] = [0, -1]
+  let offset = 0
+  let count = -1
   for (let i = 0; i < options.length; i++) {
     const word = wordOf(options[i])
     if (fixed.length > 0 && i >= fixed.length && CHOICES.has(word)) throw new Refusal(SYNTAX_ERROR)

@@ -75,7 +75,10 @@ export const set: Command = ([value, ...options], held, { now }) => {
 }
 
 function setOptionsOf(options: CommandArguments) {
-  let [onlyNew, onlyOld, returnsOld, keeps] = [false, false, false, false]
+  let onlyNew = false
+  let onlyOld = false
+  let returnsOld = false
+  let keeps = false
   let [unit, time]: [string?, Buffer?] = []
   for (let i = 0; i < options.length; i++) {
     const word = wordOf(options[i])

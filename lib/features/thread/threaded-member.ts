@@ -94,7 +94,8 @@ export class ThreadedMember extends LocalMember {
     const sources = remakesOf(all)
     const regions = [...others].map(([region, its]) => [region, remakesOf(its)] as const)
     const { membership } = this.modules
-    const [application, named] = [membership.self.addresses, membership.discovery.named]
+    const application = membership.self.addresses
+    const named = membership.discovery.named
     const { mailbox } = this.#mailboxReader
     // The id must be known before the first link. Otherwise the thread would count as another process.
     membership.companion = await this.#thread.ask('make', { settings, sources, regions, application, named, mailbox })

@@ -109,7 +109,7 @@ export class Cursor {
   }
 
   /** True if there is a message to take, or a loss to report. */
-  get hasNews(): boolean {
+  get hasPending(): boolean {
     return this.#missed.size > 0 || this.#peek() !== undefined
   }
 
@@ -154,7 +154,8 @@ export class Cursor {
 
   /** The same, but a message that is larger than a batch is taken alone. */
   takeAtLeastOne(): Published[] {
-    const [taken, next] = [this.takeWhole(), this.#peek()]
+    const taken = this.takeWhole()
+    const next = this.#peek()
     if (taken.length > 0 || next === undefined) return taken
     this.#moveTo(next.position + 1)
     return [next]
@@ -162,7 +163,8 @@ export class Cursor {
 
   /** The parts of the next batch: whole messages, or one part of a message that is larger than a batch. */
   takeParts(): Part[] {
-    const [taken, next] = [this.takeWhole(), this.#peek()]
+    const taken = this.takeWhole()
+    const next = this.#peek()
     if (taken.length > 0 || next === undefined) return taken.map(wholePart)
     const { topic, bytes, position } = next
     const offset = this.#offset

@@ -24,7 +24,8 @@ export function topics(modules: Modules): Feature {
     life: {
       // Later messages do not count, because the application may go on publishing.
       resigning: () => {
-        const [hasSent, untilMs] = [topics.watch(), clock.monotonic() + LAST_MS_MAX]
+        const hasSent = topics.watch()
+        const untilMs = clock.monotonic() + LAST_MS_MAX
         mayEnd = () => hasSent() || clock.monotonic() >= untilMs
       },
       isBusy: () => !mayEnd(),

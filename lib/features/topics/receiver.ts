@@ -53,7 +53,8 @@ export class Receiver {
   #take({ topic, messageBytes, offset, bytes }: Part): void {
     if (offset === 0 && bytes.length === messageBytes) return this.#events.onMessage(topic, bytes)
     if (offset === 0) this.#begin(messageBytes)
-    const [message, end] = [this.#incomplete, offset + bytes.length]
+    const message = this.#incomplete
+    const end = offset + bytes.length
     if (message?.received !== offset || message.bytes.length !== messageBytes || end > messageBytes) {
       this.discard()
       if (end >= messageBytes) this.#events.onGap([topic])

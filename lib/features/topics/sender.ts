@@ -64,7 +64,7 @@ export class Sender {
   /** Frees the messages that wait for the peer. */
   giveUp(): void {
     if (this.#cursor === undefined) return
-    const lacksAny = this.#cursor.hasNews || this.#unconfirmed !== undefined
+    const lacksAny = this.#cursor.hasPending || this.#unconfirmed !== undefined
     this.#completeUntil = lacksAny ? -1 : this.#backlog.end
     this.#backlog.close(this.#cursor)
     this.#cancelRetry()
@@ -106,7 +106,7 @@ export class Sender {
     const cursor = this.#cursor
     if (this.#isCalling || cursor?.topics === undefined || !this.#deps.links.has(this.#peer)) return
     if (this.#unconfirmed === undefined) {
-      if (!this.#needsReply && !cursor.hasNews) return
+      if (!this.#needsReply && !cursor.hasPending) return
       const { position } = cursor
       // A large batch takes the bulk lane, where it could overtake the announcement.
       this.#unconfirmed = { position, batch: this.#batchOf(cursor, this.#needsReply ? [] : cursor.takeParts()) }
@@ -118,7 +118,7 @@ export class Sender {
   /** This member stops, and cannot wait for replies. One more batch has what fits, and names the topics of the rest. */
   sendLast(): void {
     const cursor = this.#cursor
-    if (cursor?.topics !== undefined && cursor.hasNews) {
+    if (cursor?.topics !== undefined && cursor.hasPending) {
       const mayOvertake = this.#unconfirmed !== undefined && roughBytes(this.#unconfirmed.batch) > BULK_FROM_BYTES
       const parts = mayOvertake ? [] : cursor.takeWhole(LAST_BATCH_BYTES_MAX).map(wholePart)
       cursor.loseAll()

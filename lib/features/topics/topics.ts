@@ -1,6 +1,6 @@
 /**
  * Publish and subscribe. A listener gets the messages of each publisher in order and at most once, and is told when it
- * may have missed some (PROTOCOL U1 to U3).
+ * may have missed some (topics.md U1 to U3).
  *
  *   publish ─▶ backlog ─┬▶ a sender for each peer ─▶ link ─▶ its receiver ─▶ listeners in that member
  *                       └▶ listeners in this member
@@ -103,7 +103,7 @@ export class Topics {
   stop(): void {
     this.#isStopped = true
     this.#peers.stop()
-    while (this.#cursor.hasNews) this.#deliverOwn()
+    while (this.#cursor.hasPending) this.#deliverOwn()
   }
 
   #beginListening(topic: string): Set<(delivery: Delivery) => void> {
@@ -134,14 +134,15 @@ export class Topics {
       for (const sender of this.#peers.senders()) sender.send()
       this.#deliverOwn()
       this.#backlog.trim()
-      if (this.#cursor.hasNews) this.#sendSoon()
+      if (this.#cursor.hasPending) this.#sendSoon()
     })
   }
 
   #deliverOwn(): void {
     const { self, topology } = this.#deps
     const from = topology.recordOf(self) as MemberRecord
-    const [missed, messages] = [this.#cursor.takeMissed(), this.#cursor.takeAtLeastOne()]
+    const missed = this.#cursor.takeMissed()
+    const messages = this.#cursor.takeAtLeastOne()
     this.#reportGap(missed)
     for (const { topic, bytes, position } of messages) this.#deliver(topic, { bytes, from, position })
   }

@@ -20,7 +20,9 @@ export function get(call: Call, cacheName: string, keyArgument: string): Promise
 
 /** This process does not know the options of the cache, so the TTL comes from the command line. */
 export function set(call: Call, cacheName: string, keyArgument: string, json: string): Promise<void> {
-  const [key, value, ttl] = [parseKey(keyArgument), parseValue(json), parseTtl(call.options.ttl)]
+  const key = parseKey(keyArgument)
+  const value = parseValue(json)
+  const ttl = parseTtl(call.options.ttl)
   return withMesh(call, async mesh => {
     const cache = await cacheOf(mesh, cacheName, call)
     const version = await cache.set(key, value, { ttl, timeout: call.timeoutMs })

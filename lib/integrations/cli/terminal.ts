@@ -20,7 +20,8 @@ export class Terminal {
     if (this.#isJson) return this.#write([{ text: jsonText(json) }])
     if (!isUpdate || !process.stdout.isTTY) return this.#write(lines)
     // Some containers have a terminal without a size.
-    const [columns, rows] = [process.stdout.columns || 80, process.stdout.rows || 24]
+    const columns = process.stdout.columns || 80
+    const rows = process.stdout.rows || 24
     // Lines that wrap or scroll away could not be replaced.
     const visible = lines.slice(0, rows - 1).map(({ text, style }) => ({ text: fitted(text, columns), style }))
     moveCursor(process.stdout, 0, -this.#updatedLines)

@@ -95,7 +95,7 @@ export function dashboard(mesh: Mesh, options: DashboardOptions = {}): Dashboard
   checkMesh(mesh)
   const path = checkedPath(options)
   const lock = new Lock(mesh)
-  const page = new LivePage(mesh, lock, options)
+  const page = new DashboardHandler(mesh, lock, options)
 
   const terminal = new TerminalLine(
     handle,
@@ -140,7 +140,7 @@ export function dashboard(mesh: Mesh, options: DashboardOptions = {}): Dashboard
 }
 
 /** The dashboard of one mesh: its viewers, its metrics and its buttons. */
-class LivePage {
+class DashboardHandler {
   readonly #mesh: Mesh
   /** Returns undefined if the visitor may see the dashboard. */
   readonly #answerUnauthenticated: (visit: Visit) => Promise<Response | undefined>
@@ -193,7 +193,8 @@ class LivePage {
     if (name === 'events') return this.#viewers.open(this.#greeting(), isServing)
     if (name === 'stats') return json(await this.#sampler.current())
     if (name !== 'explain') return pageFile(name)
-    const [cache, key] = [query.get('cache'), query.get('key')]
+    const cache = query.get('cache')
+    const key = query.get('key')
     if (!cache) return text(400, 'Expected a cache and a key. Write explain?cache=products&key=lamp')
     const caches = (await this.#sampler.current()).caches.map(({ name }) => name)
     if (caches.includes(cache))

@@ -127,8 +127,12 @@ interface Tally {
 }
 
 const NOTHING: Tally = {
-  ...{ reads: NO_READS, originReads: 0, originCalls: 0, originCallsFailed: 0 },
-  ...{ readBuckets: [], moved: 0 }
+  reads: NO_READS,
+  originReads: 0,
+  originCalls: 0,
+  originCallsFailed: 0,
+  readBuckets: [],
+  moved: 0
 }
 
 interface Known {
@@ -165,16 +169,20 @@ export class Tallies {
       at,
       mesh: mesh.name,
       members: members.map(member => ({
-        ...{ id: member.id, name: member.name, host: member.host, isSelf: member.self },
-        ...{ status: member.status, weight: member.weight },
-        ...{
-          isSilent: (known.get(member.id)?.missed ?? 0) > MISSED_MAX,
-          readsPerSecond: perSecond(steps.get(member.id)?.reads, seconds)
-        },
+        id: member.id,
+        name: member.name,
+        host: member.host,
+        isSelf: member.self,
+        status: member.status,
+        weight: member.weight,
+        isSilent: (known.get(member.id)?.missed ?? 0) > MISSED_MAX,
+        readsPerSecond: perSecond(steps.get(member.id)?.reads, seconds),
         ...stateOf(known.get(member.id)?.report, partitions)
       })),
       total: {
-        ...{ reads: total.reads, originCalls: total.originCalls, originCallsFailed: total.originCallsFailed },
+        reads: total.reads,
+        originCalls: total.originCalls,
+        originCallsFailed: total.originCallsFailed,
         originCallsSaved: savedBy(total)
       },
       perSecond: { reads: perSecond(step.reads, seconds), originCalls: rounded(step.originCalls / seconds) },
@@ -282,7 +290,8 @@ function stateOf(
 }
 
 function ratiosOf({ reads, readBuckets }: Tally): Pick<Sample, 'hitRatio' | 'remoteReads'> {
-  const [p50Ms, p99Ms] = [quantileMs(readBuckets, 0.5), quantileMs(readBuckets, 0.99)]
+  const p50Ms = quantileMs(readBuckets, 0.5)
+  const p99Ms = quantileMs(readBuckets, 0.99)
   return {
     hitRatio: hitRatioOf(reads),
     remoteReads: p50Ms === undefined || p99Ms === undefined ? null : { p50Ms, p99Ms }

@@ -102,7 +102,8 @@ function textOf(name: string, { value, version }: Partial<Entry<unknown>> = {}):
 
 async function write(cache: Database, line: Line, data: Buffer): Promise<string> {
   const [name, word, flags, time, , token] = line
-  const [key, value] = [keyIn(word), withFlags({ flags: Number(flags), data })]
+  const key = keyIn(word)
+  const value = withFlags({ flags: Number(flags), data })
   const options = { expiresAt: endOf(time) }
   if (name === 'set') return cache.set(key, value, options).then(() => 'STORED')
   if (name === 'add') return (await cache.compareAndSet(key, null, value, options)) === false ? 'NOT_STORED' : 'STORED'
@@ -154,7 +155,8 @@ async function flush(cache: Database, [, delay = '0']: Line): Promise<string> {
 
 async function touch(cache: Database, [, word, time = '']: Line): Promise<string> {
   if (!TIME.test(time)) return WRONG_TIME
-  const [key, ms] = [keyIn(word), endOf(time) - Date.now()]
+  const key = keyIn(word)
+  const ms = endOf(time) - Date.now()
   const existed = ms > 0 ? cache.touch(key, ms === Number.POSITIVE_INFINITY ? 'forever' : `${ms}ms`) : cache.delete(key)
   return (await existed) ? 'TOUCHED' : 'NOT_FOUND'
 }

@@ -194,7 +194,8 @@ async function readPage(
  * huge.
  */
 function endedBetween(since: Place, now: Place): Range[] {
-  const [before, later] = [snapshotOf(since), snapshotOf(now)]
+  const before = snapshotOf(since)
+  const later = snapshotOf(now)
   const ranges = before.open.filter(xid => !later.open.includes(xid)).map(xid => ({ first: xid, end: xid + 1n }))
   let first = before.next
   for (const end of [...later.open.filter(xid => xid >= before.next), later.next]) {

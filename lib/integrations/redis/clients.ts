@@ -86,7 +86,8 @@ export function client(session: Session, [, action, ...more]: Request): Reply {
 }
 
 function unknownSubcommand(action: Buffer | undefined): Refusal {
-  const [word, message] = [wordOf(action), `ERR unknown subcommand '${action}'. Try CLIENT HELP.`]
+  const word = wordOf(action)
+  const message = `ERR unknown subcommand '${action}'. Try CLIENT HELP.`
   if (IN_HANDSHAKES.has(word)) return new Refusal(message)
   return new Unsupported(message, `the command CLIENT ${loggable(word)} is not supported`)
 }
@@ -130,7 +131,8 @@ export function quit(session: Session): Reply {
 
 /** Waits until backups have the writes of this process. Returns how many backups have all of them. */
 export async function wait({ cache, databases, unconfirmed }: Session, [, count, timeoutMs]: Request): Promise<Reply> {
-  const [wanted, ms] = [integerOf(count), integerOf(timeoutMs, 'ERR timeout is not an integer or out of range')]
+  const wanted = integerOf(count)
+  const ms = integerOf(timeoutMs, 'ERR timeout is not an integer or out of range')
   if (ms < 0) throw new Refusal('ERR timeout is negative')
   if (wanted <= 0) return 0
   const { acked } = await cache.waitForBackups(ms > 0 ? { timeout: ms } : {}).catch((error: unknown) => {

@@ -139,7 +139,8 @@ async function combined(
 function optionsOf(options: Request, keys: number, allowed: readonly string[]) {
   let weights: readonly number[] = []
   let join = JOINS.get('SUM') as Join
-  let [withScores, limit] = [false, Number.POSITIVE_INFINITY]
+  let withScores = false
+  let limit = Number.POSITIVE_INFINITY
   for (let i = 0; i < options.length; i++) {
     const word = wordOf(options[i])
     const left = options.length - i - 1
@@ -163,7 +164,8 @@ async function readAll(
 ): Promise<Scores[]> {
   const sets: Scores[] = []
   const turns = new Turns()
-  let [members, bytes] = [0, 0]
+  let members = 0
+  let bytes = 0
   for (const name of names) {
     const scores = await cache.transaction(keyOf(name), scoresOf)
     members += scores.length

@@ -49,7 +49,8 @@ function matchesOf(a: Buffer, b: Buffer): Match[] {
       lengths[i * width + j] =
         a[i - 1] === b[j - 1] ? lengthAt(i - 1, j - 1) + 1 : Math.max(lengthAt(i - 1, j), lengthAt(i, j - 1))
   const matches: Match[] = []
-  let [i, j] = [a.length, b.length]
+  let i = a.length
+  let j = b.length
   while (i > 0 && j > 0) {
     let length = 0
     while (i > length && j > length && a[i - length - 1] === b[j - length - 1]) length++

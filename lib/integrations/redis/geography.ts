@@ -34,7 +34,8 @@ const LETTERS = '0123456789bcdefghjkmnpqrstuvwxyz'
 
 function scoreOf([longitude, latitude]: Point, latitudeMax = LATITUDE_MAX): number {
   const cellOf = (angle: number, most: number): number => Math.floor(((angle + most) / (2 * most)) * CELLS)
-  const [x, y] = [cellOf(longitude, LONGITUDE_MAX), cellOf(latitude, latitudeMax)]
+  const x = cellOf(longitude, LONGITUDE_MAX)
+  const y = cellOf(latitude, latitudeMax)
   let score = 0
   for (let bit = 25; bit >= 0; bit--) score = score * 4 + ((x >> bit) & 1) * 2 + ((y >> bit) & 1)
   return score
@@ -42,7 +43,8 @@ function scoreOf([longitude, latitude]: Point, latitudeMax = LATITUDE_MAX): numb
 
 /** The middle of the cell. */
 function pointOf(score: number): Point {
-  let [x, y] = [0, 0]
+  let x = 0
+  let y = 0
   for (let bit = 1; bit < CELLS; bit *= 2) {
     const pair = Math.floor(score / bit / bit) % 4
     x += (pair >> 1) * bit
@@ -55,8 +57,10 @@ function pointOf(score: number): Point {
 
 function metresBetween([aLongitude, aLatitude]: Point, [bLongitude, bLatitude]: Point): number {
   const radians = (angle: number): number => angle * (Math.PI / 180)
-  const [a, b] = [radians(aLatitude), radians(bLatitude)]
-  const [u, v] = [Math.sin((b - a) / 2), Math.sin((radians(bLongitude) - radians(aLongitude)) / 2)]
+  const a = radians(aLatitude)
+  const b = radians(bLatitude)
+  const u = Math.sin((b - a) / 2)
+  const v = Math.sin((radians(bLongitude) - radians(aLongitude)) / 2)
   return 2 * EARTH_RADIUS_M * Math.asin(Math.sqrt(u * u + Math.cos(a) * Math.cos(b) * v * v))
 }
 
@@ -202,11 +206,13 @@ function centreOf(places: readonly Pick<Found, 'member' | 'point'>[], options: O
 }
 
 function areaOf(options: Options): { isWithin(centre: Point, point: Point): boolean; readonly unit: number } {
-  const [circle, box] = [options.get('BYRADIUS'), options.get('BYBOX')]
+  const circle = options.get('BYRADIUS')
+  const box = options.get('BYBOX')
   if ((circle === undefined) === (box === undefined))
     throw new Refusal('ERR exactly one of BYRADIUS and BYBOX can be specified for geosearch')
   if (circle !== undefined) {
-    const [[radius = 0], unit] = [lengthsOf(circle, 'radius'), unitOf(circle[1])]
+    const [radius = 0] = lengthsOf(circle, 'radius')
+    const unit = unitOf(circle[1])
     return { unit, isWithin: (centre, point) => metresBetween(centre, point) <= radius * unit }
   }
   const [width = 0, height = 0] = lengthsOf(box as Request, 'width', 'height')

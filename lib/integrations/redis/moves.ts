@@ -17,7 +17,7 @@ export async function rename({ cache }: Session, request: Request): Promise<Repl
   const [source, target] = request.slice(1) as [Buffer, Buffer]
   // The source keeps its value while the primary of the target does not answer.
   await cache.apply(keyOf(target), 'PTTL').catch(error => {
-    // The old value of the target may be unknown (PROTOCOL Q8), and is not needed.
+    // The old value of the target may be unknown (requests.md Q8), and is not needed.
     if (!isMeshError(error, 'ERR_MESH_UNAVAILABLE')) throw error
   })
   for await (const { value, version, expiresAt } of triesWith(cache, keyOf(source))) {

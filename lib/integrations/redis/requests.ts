@@ -24,7 +24,11 @@ const LONG_BULK_COUNT = () => broken('too big bulk count string')
 const LONG_INLINE = () => broken('too big inline request')
 /** The digits of a count. */
 const DIGITS_MAX = 10
-const [RETURN, STAR, DOLLAR, DASH, ZERO] = [0x0d, 0x2a, 0x24, 0x2d, 0x30]
+const RETURN = 0x0d
+const STAR = 0x2a
+const DOLLAR = 0x24
+const DASH = 0x2d
+const ZERO = 0x30
 
 export class RequestReader {
   limits: RequestLimits

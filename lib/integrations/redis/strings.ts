@@ -26,7 +26,8 @@ export async function lengthOf({ cache }: Session, [, name]: Request): Promise<R
 
 /** Both ends belong to the range, and a negative one counts from the end. */
 export async function getRange({ cache }: Session, [, name, first, last]: Request): Promise<Reply> {
-  const [from, to] = [integerOf(first), integerOf(last)]
+  const from = integerOf(first)
+  const to = integerOf(last)
   const value = bufferOf(await cache.get(keyOf(name as Buffer)))
   if (from < 0 && to < from) return ''
   const [start, end] = [from, to].map(place => Math.max(0, place < 0 ? place + value.length : place)) as [
@@ -72,7 +73,8 @@ export async function setMany({ cache }: Session, [command, ...pairs]: Request):
   // A later value of the same key wins, so each key is written once.
   const entries = new Map<string, readonly [Buffer, Buffer]>()
   for (let i = 0; i < pairs.length; i += 2) {
-    const [name, value] = [pairs[i] as Buffer, pairs[i + 1] as Buffer]
+    const name = pairs[i] as Buffer
+    const value = pairs[i + 1] as Buffer
     entries.set(name.toString('latin1'), [name, value])
   }
   await inPieces([...entries.values()], async piece => {

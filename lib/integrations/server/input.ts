@@ -2,7 +2,8 @@
 import { VALUE_BYTE_WEIGHT } from './backlog.ts'
 
 const NOTHING = Buffer.alloc(0)
-const [RETURN, NEWLINE] = [0x0d, 0x0a]
+const RETURN = 0x0d
+const NEWLINE = 0x0a
 /** The objects of a piece, which may have a single byte. */
 const PIECE_OVERHEAD_BYTES = 256
 

@@ -25,7 +25,8 @@ export function timeText(ms: number): string {
 }
 
 export function sizeText(bytes: number): string {
-  let [size, unit] = [bytes, 0]
+  let size = bytes
+  let unit = 0
   while (size >= BYTES_PER_UNIT && unit < SIZES.length - 1) [size, unit] = [size / BYTES_PER_UNIT, unit + 1]
   return `${short(size)} ${SIZES[unit]}`
 }

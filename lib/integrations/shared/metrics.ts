@@ -190,7 +190,10 @@ function ofCaches(
     return typeof found === 'number' ? [{ labels: {}, value: found }] : found
   }
   return {
-    ...{ name: `cachemesh_${name}`, help, todo, type },
+    name: `cachemesh_${name}`,
+    help,
+    todo,
+    type,
     samples: ({ caches }) => Object.entries(caches).flatMap(([cache, stats]) => withLabels(samplesOf(stats), { cache }))
   }
 }

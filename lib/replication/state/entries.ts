@@ -5,9 +5,9 @@ import type { LoggedWrite } from '../../cluster/rpc/partition-messages.ts'
 import type { Purge } from '../../store/memory-limit.ts'
 import { type Copy, entryBytes, type StoredRecord } from '../../store/record.ts'
 import type { RecordKey } from '../../store/scan.ts'
-import type { Course, Epoch, History } from './history.ts'
+import type { Epoch, History, LogLineage } from './history.ts'
 
-/** The last change of a key, with the ids of the writes in it. A value and its ids must never part (PROTOCOL Q1). */
+/** The last change of a key, with the ids of the writes in it. A value and its ids must never part (requests.md Q1). */
 export interface Entry {
   readonly position: number
   readonly record: StoredRecord
@@ -23,7 +23,7 @@ export interface EvictedRecord extends RecordKey {
 }
 
 /** The state of a log, as its member tells it to a new primary. */
-export interface LogState extends Course {
+export interface LogState extends LogLineage {
   /** The highest position of an entry. It is above `upTo` while the member still catches up. */
   readonly last: number
   /** The log has the records with at least this many backups. */
@@ -48,7 +48,7 @@ export interface PurgeMark {
 }
 
 /** Entries that a member lacks: all behind `after`, and older ones with fewer backups than `below`. */
-export interface Lack {
+export interface LogGap {
   readonly after: number
   readonly below: number
 }
@@ -139,7 +139,7 @@ export interface PageOptions {
 
 /** Reads and changes the logs of this member. */
 export interface Log {
-  read(partition: number, lack: Lack, options: PageOptions): EntryPage
+  read(partition: number, lack: LogGap, options: PageOptions): EntryPage
   /** Stores an entry as its primary has it. False if it does not fit. */
   follow(partition: number, entry: Entry): boolean
   /** Stores an entry of the log that a new primary begins with. False if it has to be merged instead. */

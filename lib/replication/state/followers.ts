@@ -5,7 +5,7 @@
  *                   └──────────────────────────────────────────────────────┴─┬─ a replica ─▶ following
  *                                                                            └─ no replica ─▶ surplus ─▶ released
  *
- * `other-logs.ts` copies and merges. This file takes over from there.
+ * `log-recovery.ts` copies and merges. This file takes over from there.
  */
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { Copy } from '../../store/record.ts'
@@ -14,8 +14,8 @@ import type { Store } from '../../store/store.ts'
 import {
   EMPTY_LOG,
   type Entry,
-  type Lack,
   type Log,
+  type LogGap,
   type LogState,
   NOTHING_PURGED,
   type Part,
@@ -25,12 +25,12 @@ import {
   type Start
 } from './entries.ts'
 import { type Epoch, isSameEpoch, lastEpoch } from './history.ts'
-import type { OwnLog } from './own-log.ts'
+import type { LocalLog } from './local-log.ts'
 
 /** More than any record has. */
 const RANKS_MAX = 16
 const NONE: readonly never[] = []
-const NO_LACK: Lack = { after: 0, below: 0 }
+const NO_LACK: LogGap = { after: 0, below: 0 }
 
 /** A member, and the rank that it has in a partition. */
 export interface Ranked {
@@ -43,7 +43,7 @@ export interface Primary {
   readonly number: number
   readonly role: 'follower' | 'taking' | 'primary'
   readonly epoch: Epoch
-  readonly log: OwnLog
+  readonly log: LocalLog
   resign(): void
 }
 
@@ -67,7 +67,7 @@ export interface FollowersDeps<P> {
 type Phase = 'asked' | 'heard' | 'copying' | 'merging' | 'following' | 'surplus' | 'released'
 
 /** Another member, as this primary sees it. */
-export class Other {
+export class ReplicaProgress {
   readonly id: PeerId
   phase: Phase = 'asked'
   /** It may have newer records than the primary. */
@@ -109,7 +109,7 @@ export class Other {
 }
 
 export class Followers<P extends Primary> {
-  all: readonly Other[] = NONE
+  all: readonly ReplicaProgress[] = NONE
   readonly #primary: P
   readonly #number: number
   readonly #deps: FollowersDeps<P>
@@ -120,7 +120,7 @@ export class Followers<P extends Primary> {
     this.#deps = deps
   }
 
-  find(id: PeerId): Other | undefined {
+  find(id: PeerId): ReplicaProgress | undefined {
     for (const other of this.all) if (other.id === id) return other
     return undefined
   }
@@ -136,10 +136,10 @@ export class Followers<P extends Primary> {
 
   /** An epoch begins with these members, or ends with none. */
   reset(ids: readonly PeerId[]): void {
-    this.all = ids.length === 0 ? NONE : ids.map(id => new Other(id, true))
+    this.all = ids.length === 0 ? NONE : ids.map(id => new ReplicaProgress(id, true))
   }
 
-  remove(isRemoved: (other: Other) => boolean): void {
+  remove(isRemoved: (other: ReplicaProgress) => boolean): void {
     this.all = this.all.filter(other => !isRemoved(other))
   }
 
@@ -163,18 +163,18 @@ export class Followers<P extends Primary> {
       known.mayBeNewer ||= mayBeNewer
       return
     }
-    if (known === undefined) this.all = [...this.all, new Other(id, mayBeNewer)]
+    if (known === undefined) this.all = [...this.all, new ReplicaProgress(id, mayBeNewer)]
     else this.forget(known, mayBeNewer)
     this.#deps.ask(this.#primary, id)
   }
 
-  forget(other: Other, mayBeNewer = false): void {
-    Object.assign(other, new Other(other.id, mayBeNewer || other.isMissing))
+  forget(other: ReplicaProgress, mayBeNewer = false): void {
+    Object.assign(other, new ReplicaProgress(other.id, mayBeNewer || other.isMissing))
   }
 
   // ── roles ──
 
-  giveRole(other: Other): void {
+  giveRole(other: ReplicaProgress): void {
     const state = other.state as LogState
     other.beforeDrop = undefined
     const rank = this.has(0) ? this.#rankOf(other.id) : -1
@@ -191,7 +191,7 @@ export class Followers<P extends Primary> {
     this.progressed()
   }
 
-  #lead(other: Other, rank: number, state: LogState, isWrite = false): void {
+  #lead(other: ReplicaProgress, rank: number, state: LogState, isWrite = false): void {
     const hasAll = state.depth <= rank
     other.phase = 'following'
     other.rank = rank
@@ -204,14 +204,14 @@ export class Followers<P extends Primary> {
   }
 
   /** A follower that was asked again answers no reads until its next part. An empty one must not wait behind copies. */
-  #lacksNothing({ rank, lack }: Other, { history }: LogState): boolean {
+  #lacksNothing({ rank, lack }: ReplicaProgress, { history }: LogState): boolean {
     if (!isSameEpoch(lastEpoch(history), this.#primary.epoch)) return false
     const { store } = this.#deps
     const hasOlderRecords = store.countOf(this.#number, lack.below) >= store.countOf(this.#number, rank)
     return hasOlderRecords && !store.hasChanges(this.#number, rank, lack.after)
   }
 
-  /** The log has changes or purges that a member of this rank needs (PROTOCOL P7). */
+  /** The log has changes or purges that a member of this rank needs (replication.md P7). */
   has(rank: number): boolean {
     const { position, backups } = this.#primary.log.purged.last
     return (position > 0 && rank <= backups) || this.#deps.store.hasChanges(this.#number, rank, 0)
@@ -235,7 +235,7 @@ export class Followers<P extends Primary> {
   #call(id: PeerId, rank: number, isWrite = false): void {
     const known = this.find(id)
     if (known === undefined) {
-      const other = new Other(id, false)
+      const other = new ReplicaProgress(id, false)
       this.all = [...this.all, other]
       this.#lead(other, rank, EMPTY_LOG, isWrite)
       // With the first record of a partition, the follower lacks only a change under way.
@@ -299,12 +299,12 @@ export class Followers<P extends Primary> {
   }
 
   /** The last entries may have expired meanwhile. Then the follower still has to confirm their positions. */
-  #hasPartFor({ start, sent, end }: Other): boolean {
+  #hasPartFor({ start, sent, end }: ReplicaProgress): boolean {
     return start !== undefined || this.#last > sent || this.#primary.log.purged.last.position > sent || end !== NO_END
   }
 
   /** The follower may have records that were purged here, and whose eviction is no longer listed. */
-  #digestsFor({ sent, rank }: Other): readonly number[] | undefined {
+  #digestsFor({ sent, rank }: ReplicaProgress): readonly number[] | undefined {
     return this.#primary.log.purged.isListedSince(sent) ? undefined : this.#deps.log.digestsIn(this.#number, rank)
   }
 

@@ -33,7 +33,7 @@ interface EpochStart extends NewEpoch {
 export type History = readonly EpochStart[]
 
 /** The part of a log that forks depend on. */
-export interface Course {
+export interface LogLineage {
   readonly history: History
   /** The log has everything up to this position. */
   readonly upTo: number
@@ -57,25 +57,25 @@ export function lastEpoch(history: History): Epoch {
 }
 
 /** The epochs that have entries in this log. The others have changed nothing that is known here. */
-export function reached({ history, upTo }: Course): History {
+export function reached({ history, upTo }: LogLineage): History {
   return history.filter(({ from }) => from < upTo)
 }
 
 /** The log has followed this epoch last, and has all that the epoch began with. The epoch may have no entries of its own. */
-export function hasFollowed({ history, upTo }: Course, epoch: Epoch): boolean {
+export function hasFollowed({ history, upTo }: LogLineage, epoch: Epoch): boolean {
   const last = history.at(-1)
   return last !== undefined && isSameEpoch(last, epoch) && last.from <= upTo
 }
 
 /** The first log has all of the second one, and more. */
-export function isAhead(a: Course, b: Course): boolean {
+export function isAhead(a: LogLineage, b: LogLineage): boolean {
   return a.upTo > b.upTo && forkOf(a, b) === b.upTo
 }
 
 /** A member takes thousands of empty partitions with one epoch, so their logs share one history. */
 const historiesOfEmptyLogs = new WeakMap<NewEpoch, History>()
 
-export function withEpoch({ history, upTo }: Course, epoch: NewEpoch, lacksBelow = 0): History {
+export function withEpoch({ history, upTo }: LogLineage, epoch: NewEpoch, lacksBelow = 0): History {
   const { stamp, member, apartFrom } = epoch
   if (upTo > 0) {
     return [...reached({ history, upTo }), { stamp, member, apartFrom, from: upTo, lacksBelow }].slice(-EPOCHS_MAX)
@@ -86,7 +86,7 @@ export function withEpoch({ history, upTo }: Course, epoch: NewEpoch, lacksBelow
 }
 
 /** The last position that both logs share. */
-export function forkOf(a: Course, b: Course): number {
+export function forkOf(a: LogLineage, b: LogLineage): number {
   const [i, j] = lastCommonEpoch(a, b)
   return i < 0 ? 0 : Math.min(endOf(a, i), endOf(b, j))
 }
@@ -95,27 +95,27 @@ export function forkOf(a: Course, b: Course): number {
  * The entries of `other` up to this position are known here. If it has followed an epoch that is known to its end, all of
  * its entries are, even if it has not caught up.
  */
-export function knownUpTo(own: Course, other: Course): number {
+export function knownUpTo(own: LogLineage, other: LogLineage): number {
   const [i, j] = lastCommonEpoch(own, other)
   if (i < 0) return 0
   return j === other.history.length - 1 ? endOf(own, i) : Math.min(endOf(own, i), endOf(other, j))
 }
 
 /** This log may lack records before the fork with fewer backups than the result. 0 if the other log may have outdated ones. */
-export function lackedAtFork(own: Course, other: Course): number {
+export function lackedAtFork(own: LogLineage, other: LogLineage): number {
   const [i, j] = lastCommonEpoch(own, other)
   const next = i < 0 ? undefined : own.history[i + 1]
   return next !== undefined && next.from <= endOf(other, j) ? next.lacksBelow : 0
 }
 
 /** Since when the other side has written without knowing this log, if it shares nothing with it. Otherwise 0. */
-export function begunApart(own: Course, other: Course): number {
+export function begunApart(own: LogLineage, other: LogLineage): number {
   const [i] = lastCommonEpoch(own, other)
   return i < 0 ? (other.history[0]?.apartFrom ?? 0) : 0
 }
 
 /** The places of the last common epoch, or -1. Two logs with a common epoch also share everything before it. */
-function lastCommonEpoch(a: Course, b: Course): readonly [number, number] {
+function lastCommonEpoch(a: LogLineage, b: LogLineage): readonly [number, number] {
   for (let i = a.history.length - 1; i >= 0; i--) {
     const epoch = a.history[i] as EpochStart
     const j = b.history.findIndex(other => isSameEpoch(other, epoch))
@@ -124,6 +124,6 @@ function lastCommonEpoch(a: Course, b: Course): readonly [number, number] {
   return [-1, -1]
 }
 
-function endOf({ history, upTo }: Course, place: number): number {
+function endOf({ history, upTo }: LogLineage, place: number): number {
   return Math.min(upTo, history[place + 1]?.from ?? Number.POSITIVE_INFINITY)
 }

@@ -13,24 +13,26 @@
  * This file has the role and the epochs. A member that wants to be primary begins an epoch, and asks all others for the
  * state of their logs. The rest is in four files:
  *
- *   `own-log.ts`        how far the log has come here, and what it lacks
- *   `other-logs.ts`     how a new primary makes one log of those of all members
+ *   `local-log.ts`        how far the log has come here, and what it lacks
+ *   `log-recovery.ts`     how a new primary makes one log of those of all members
  *   `followers.ts`      what the primary sends to each other member after that
  *   `purge-marks.ts`    the records that must not come back
  *
- * The files of this folder do no I/O and know no time. `partitions.ts` carries the messages.
+ * The files of this folder do no I/O and know no time. `replicator.ts` carries the messages.
  * `test/property/partition.test.ts` plays random crashes, pauses, splits and joins against them.
  */
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { Purge } from '../../store/memory-limit.ts'
 import type { Entry, LogState, LostRecord, Part, PurgeMark, Receipt } from './entries.ts'
-import { Followers, type FollowersDeps, type Other } from './followers.ts'
+import { Followers, type FollowersDeps, type ReplicaProgress } from './followers.ts'
 import { type Epoch, isBefore, isSameEpoch, lastEpoch, type NewEpoch, NO_EPOCH } from './history.ts'
-import { OtherLogs, type OtherLogsDeps } from './other-logs.ts'
-import { OwnLog, type OwnLogDeps } from './own-log.ts'
+import { LocalLog, type LocalLogDeps } from './local-log.ts'
+import { LogRecovery, type LogRecoveryDeps } from './log-recovery.ts'
 import { purgeMarkOf } from './purge-marks.ts'
 
-export type PartitionDeps = FollowersDeps<Partition> & OtherLogsDeps<Partition> & OwnLogDeps & { readonly self: PeerId }
+export type PartitionDeps = FollowersDeps<Partition> &
+  LogRecoveryDeps<Partition> &
+  LocalLogDeps & { readonly self: PeerId }
 
 const NONE: readonly never[] = []
 const NO_NEW_EPOCH: NewEpoch = { ...NO_EPOCH, apartFrom: 0 }
@@ -50,22 +52,22 @@ export class Partition {
   promised = NO_EPOCH
   /** The last own epoch. */
   epoch: NewEpoch = NO_NEW_EPOCH
-  readonly log: OwnLog
+  readonly log: LocalLog
   readonly followers: Followers<Partition>
-  #otherLogs: OtherLogs<Partition> | undefined
+  #otherLogs: LogRecovery<Partition> | undefined
   #handedOver: Epoch | undefined
   readonly #deps: PartitionDeps
 
   constructor(number: number, deps: PartitionDeps) {
     this.number = number
     this.#deps = deps
-    this.log = new OwnLog(number, deps)
+    this.log = new LocalLog(number, deps)
     this.followers = new Followers<Partition>(this, deps)
   }
 
   /** Made on demand, because a member of a large mesh never takes most partitions. */
-  get otherLogs(): OtherLogs<Partition> {
-    this.#otherLogs ??= new OtherLogs<Partition>(this, this.#deps)
+  get otherLogs(): LogRecovery<Partition> {
+    this.#otherLogs ??= new LogRecovery<Partition>(this, this.#deps)
     return this.#otherLogs
   }
 
@@ -134,7 +136,7 @@ export class Partition {
     return hasAll && !this.isDoubted && !others.includes(this.promised.member)
   }
 
-  /** This member decides from now on. `lacked` and the result are as in `OwnLog.lead`. */
+  /** This member decides from now on. `lacked` and the result are as in `LocalLog.lead`. */
   begin(lacked: number): number {
     this.role = 'primary'
     this.isDoubted = false
@@ -178,7 +180,7 @@ export class Partition {
     departed: readonly PeerId[] = NONE,
     placed: readonly PeerId[] = newcomers
   ): void {
-    const removed: readonly Other[] =
+    const removed: readonly ReplicaProgress[] =
       departed.length === 0 ? NONE : this.followers.all.filter(({ id }) => departed.includes(id))
     if (removed.length > 0) this.followers.remove(other => removed.includes(other))
     for (const id of newcomers) this.followers.askAgain(id, placed.includes(id))

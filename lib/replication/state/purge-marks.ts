@@ -1,5 +1,5 @@
 /**
- * The records of one log that were purged without a tombstone: evicted, expired or cleared (PROTOCOL P7).
+ * The records of one log that were purged without a tombstone: evicted, expired or cleared (replication.md P7).
  *
  * A purged record leaves no tombstone, so its key is forgotten. Each cache keeps a mark instead: the log position of
  * its last purge (`purgedSince`), and the highest version purged (`mayBePurged`). If a replica diverged before that
@@ -189,7 +189,8 @@ export function joined(a: PurgeMark, b: PurgeMark): PurgeMark {
     const known = caches[place]
     if (known === undefined) caches.push(purge)
     else {
-      const [stamp, position] = [Math.max(known.stamp, purge.stamp), Math.max(known.position, purge.position)]
+      const stamp = Math.max(known.stamp, purge.stamp)
+      const position = Math.max(known.position, purge.position)
       caches[place] = { namespace: purge.namespace, stamp, position }
     }
   }

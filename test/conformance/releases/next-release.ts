@@ -1,6 +1,6 @@
 /**
  * A made-up next release: the compiled program of this one, with a new field, a new message, and a new placement that
- * begins when no older member is left. It shows that members of two releases can work side by side (PROTOCOL M10).
+ * begins when no older member is left. It shows that members of two releases can work side by side (membership.md M10).
  */
 import { cpSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
@@ -36,7 +36,7 @@ const EDITS: readonly Edit[] = [
   ['cache/client/member-reports.js', "return reply.type === 'reported' ? reportOf(reply.json) : undefined;", REPORT],
   // Most keys get another primary.
   ['cluster/topology/partition-map.js', '#tableOf(placed, known) {', PLACEMENT],
-  // The next table has the new rule when the last old member begins to leave. So the records move first (PROTOCOL P5).
+  // The next table has the new rule when the last old member begins to leave. So the records move first (replication.md P5).
   [
     'cluster/topology/partition-map.js',
     ', [nextBefore, before, after]);',

@@ -3,7 +3,7 @@ import type { Cache } from '../../../lib/api/cache.ts'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
 import type { Mesh } from '../../../lib/api/mesh.ts'
 import type { MeshError } from '../../../lib/base/errors.ts'
-import { Reads } from '../../../lib/cache/client/reads.ts'
+import { ReadCoalescer } from '../../../lib/cache/client/read-coalescer.ts'
 import { WriteClient } from '../../../lib/cache/client/write.ts'
 import { FencingTokens } from '../../../lib/features/origin-writes/fencing-tokens.ts'
 import type { Cluster } from '../../../lib/testing.ts'
@@ -503,10 +503,10 @@ describe('compareAndSet or update', () => {
     await t.run('6s')
     const key = keyOf(t, 1)
     origin.rows.set(key, 1)
-    const { read } = Reads.prototype
+    const { read } = ReadCoalescer.prototype
     let got: unknown
     // The get begins just after the comparison has asked for the row.
-    vi.spyOn(Reads.prototype, 'read').mockImplementationOnce(function (this: Reads, ...request) {
+    vi.spyOn(ReadCoalescer.prototype, 'read').mockImplementationOnce(function (this: ReadCoalescer, ...request) {
       const row = read.apply(this, request)
       t.pause(1)
       void products(t, 0)

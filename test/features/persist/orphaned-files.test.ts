@@ -1,4 +1,4 @@
-/** The processes of one host share a folder, so a deploy leaves orphaned files there (PROTOCOL D3, D5). */
+/** The processes of one host share a folder, so a deploy leaves orphaned files there (persistence.md D3, D5). */
 import { expect, it, vi } from 'vitest'
 import type { Disk } from '../../../lib/base/ports/disk.ts'
 import { SimDisk } from '../../../lib/sim/disk.ts'

@@ -1,4 +1,4 @@
-/** A region with files stops and comes back, while the other one goes on (PROTOCOL R9). */
+/** A region with files stops and comes back, while the other one goes on (regions.md R9). */
 import { describe, expect, it } from 'vitest'
 import type { Cache } from '../../../lib/api/cache.ts'
 import type { Mesh } from '../../../lib/api/mesh.ts'

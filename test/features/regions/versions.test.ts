@@ -1,4 +1,4 @@
-/** Regions during a deploy: two versions of a cache are in use (PROTOCOL T8). */
+/** Regions during a deploy: two versions of a cache are in use (deletes.md T8). */
 import { describe, expect, it } from 'vitest'
 import { formed, keyOf, mesh, products } from '../../support/scenario.ts'
 

@@ -5,7 +5,7 @@ import { afterEach, describe, expect, it, vi } from 'vitest'
 import { FrameReader } from '../../../lib/adapters/libp2p/frame-stream.ts'
 import { zlibCompressor } from '../../../lib/adapters/zlib.ts'
 import { ByteReader } from '../../../lib/base/bytes.ts'
-import { Client } from '../../../lib/cluster/rpc/client.ts'
+import { RpcClient } from '../../../lib/cluster/rpc/client.ts'
 import { FrameBuilder, readFrame } from '../../../lib/cluster/rpc/frame.ts'
 import { Links } from '../../../lib/cluster/rpc/links.ts'
 import { MESSAGE_TYPES } from '../../../lib/cluster/rpc/messages.ts'
@@ -207,8 +207,8 @@ describe('the fuzzer finds', () => {
   })
 
   it('a member that throws an error when it gets a reply', { tags: ['long'] }, async () => {
-    const { reply } = Client.prototype
-    vi.spyOn(Client.prototype, 'reply').mockImplementation(function (this: Client, ...args) {
+    const { reply } = RpcClient.prototype
+    vi.spyOn(RpcClient.prototype, 'reply').mockImplementation(function (this: RpcClient, ...args) {
       if (args[2].type === 'absent') throw new TypeError('planted')
       reply.apply(this, args)
     })

@@ -1,6 +1,6 @@
 /**
  * A primary crashes while its keys move. Its successor has a copy, but no write has waited for that copy. So the successor
- * must not answer before it has the last changes of the backup (PROTOCOL P3).
+ * must not answer before it has the last changes of the backup (replication.md P3).
  */
 import { expect, it } from 'vitest'
 import type { Cache } from '../../../lib/api/cache.ts'

@@ -1,4 +1,4 @@
-/** A new primary fetches a log in pages. If the link is lost between two of them, it begins again (PROTOCOL P3). */
+/** A new primary fetches a log in pages. If the link is lost between two of them, it begins again (replication.md P3). */
 import { expect, it } from 'vitest'
 import { keysOfOnePartition } from '../../support/placed.ts'
 import { mesh, products, replicasOf, withProducts } from '../../support/scenario.ts'

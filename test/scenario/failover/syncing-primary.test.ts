@@ -1,16 +1,16 @@
 /**
  * A primary that has not received the records of its partition yet cannot tell whether a key exists, or whether its own
- * record is current (PROTOCOL P3). Here the other members answer its questions late, as busy or throttled processes do.
+ * record is current (replication.md P3). Here the other members answer its questions late, as busy or throttled processes do.
  */
 import { describe, expect, it, vi } from 'vitest'
-import { Inquiries } from '../../../lib/replication/inquiries.ts'
+import { LogFetcher } from '../../../lib/replication/log-fetcher.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { errorOf, keysOf, mesh, products, times, withProducts } from '../../support/scenario.ts'
 
 /** Delays the first step of each takeover, in which the new primary asks the others for the state of their logs. */
 function delayTakeovers(t: Cluster, delayMs: number): void {
-  const { ask } = Inquiries.prototype
-  vi.spyOn(Inquiries.prototype, 'ask').mockImplementation(function (this: Inquiries, ...question) {
+  const { ask } = LogFetcher.prototype
+  vi.spyOn(LogFetcher.prototype, 'ask').mockImplementation(function (this: LogFetcher, ...question) {
     void t.sleep(delayMs).then(() => ask.apply(this, question))
   })
 }

@@ -1,7 +1,7 @@
-/** A new primary takes its partitions in slices, and callers do not wait for the last one (PROTOCOL P3). */
+/** A new primary takes its partitions in slices, and callers do not wait for the last one (replication.md P3). */
 import { expect, it, vi } from 'vitest'
 import { FollowerStream } from '../../../lib/replication/follower-stream.ts'
-import { Inquiries } from '../../../lib/replication/inquiries.ts'
+import { LogFetcher } from '../../../lib/replication/log-fetcher.ts'
 import { Followers } from '../../../lib/replication/state/followers.ts'
 import { Partition } from '../../../lib/replication/state/partition.ts'
 import type { Cluster } from '../../../lib/testing.ts'
@@ -127,7 +127,7 @@ it('a read also waits if the link breaks while a newcomer fetches the last write
   t.restart(2)
   while (t.partsOf(2).membership.self.weight === 0) await t.run(1)
   vi.spyOn(FollowerStream.prototype, 'note').mockImplementation(() => {})
-  const fetch = vi.spyOn(Inquiries.prototype, 'fetch').mockImplementationOnce(() => {})
+  const fetch = vi.spyOn(LogFetcher.prototype, 'fetch').mockImplementationOnce(() => {})
   await t.until(products(t, 1).set(key, 'new'))
   while (fetch.mock.calls.length === 0) await t.run(1)
   t.disconnect(1, 2)
@@ -323,7 +323,7 @@ it.each([0, 1])(
     await t.until(products(t, 0).setMany(keys.map(key => [key, key])))
     await t.until(mesh(t, 2).leave())
     await t.run('3s')
-    const fetch = vi.spyOn(Inquiries.prototype, 'fetch')
+    const fetch = vi.spyOn(LogFetcher.prototype, 'fetch')
     t.restart(2)
     await t.run('3s')
     expect(await t.until(Promise.all(keys.map(key => products(t, 2).get(key))))).toEqual(keys)
@@ -377,7 +377,7 @@ it('a soft clear closes a load that began without the primary, so the next prima
   }
   const t: Cluster = await withProducts(3, 9_108, { load, staleIfError: '1h' })
   const [key] = keysHeldBy(t, 1, 0, 1) as [string]
-  // A process that has just started does not load by itself so soon (PROTOCOL Q4).
+  // A process that has just started does not load by itself so soon (requests.md Q4).
   await t.run('5s')
   t.pause(0)
   const reading = watch(t, products(t, 1).get(key))

@@ -1,4 +1,4 @@
-/** Range and tag tombstones reach other members, however many and however long they are (PROTOCOL T5). */
+/** Range and tag tombstones reach other members, however many and however long they are (deletes.md T5). */
 import { expect, it } from 'vitest'
 import { formed, keyOf, mesh, products, times, withProducts } from '../../support/scenario.ts'
 

@@ -1,6 +1,6 @@
 /** A `getMany` with a loader that lacks only a few keys does not request the stored values first (requests.md Q4). */
 import { expect, it } from 'vitest'
-import { Client } from '../../../lib/cluster/rpc/client.ts'
+import { RpcClient } from '../../../lib/cluster/rpc/client.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { plant } from '../../support/plant.ts'
 import { errorOf, keysOf, products, watch, withProducts } from '../../support/scenario.ts'
@@ -9,8 +9,8 @@ import { assumeWorkingLoaders } from '../../support/working-loaders.ts'
 /** The origin takes 100 ms. `reads` has the types of all read requests, and `batches` the keys of each `loadMany`. */
 async function withOrigin(o: { hasLoadMany?: boolean; loadConcurrency?: number } = {}) {
   const reads: string[] = []
-  const { begin } = Client.prototype
-  plant(Client.prototype, 'begin', function (this: Client, ...given: Parameters<typeof begin>) {
+  const { begin } = RpcClient.prototype
+  plant(RpcClient.prototype, 'begin', function (this: RpcClient, ...given: Parameters<typeof begin>) {
     const [, { type }] = given
     if (type === 'read' || type === 'readMany') reads.push(type)
     return begin.apply(this, given)

@@ -1,4 +1,4 @@
-/** Members declare others dead only if nobody hears them (PROTOCOL M4). */
+/** Members declare others dead only if nobody hears them (membership.md M4). */
 import { afterEach, describe, expect, it, vi } from 'vitest'
 import type { Cache } from '../../../lib/api/cache.ts'
 import type { MeshError } from '../../../lib/base/errors.ts'

@@ -1,5 +1,5 @@
 /**
- * A process that starts must find the other members first (PROTOCOL S2). Until then it is primary of no key. Otherwise
+ * A process that starts must find the other members first (placement.md S2). Until then it is primary of no key. Otherwise
  * it would miss values that others have, and write over them.
  */
 import { describe, expect, it, vi } from 'vitest'

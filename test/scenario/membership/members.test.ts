@@ -4,7 +4,7 @@ import type { LinkEvents } from '../../../lib/base/ports/transport.ts'
 import { hash52, PARTITIONS, saltOf } from '../../../lib/cluster/placement/hash.ts'
 import { FrameBuilder } from '../../../lib/cluster/rpc/frame.ts'
 import type { MessageOf } from '../../../lib/cluster/rpc/messages.ts'
-import { Partitions } from '../../../lib/replication/partitions.ts'
+import { Replicator } from '../../../lib/replication/replicator.ts'
 import { Process } from '../../../lib/sim/world.ts'
 import { type Cluster, cluster } from '../../../lib/testing.ts'
 import { record } from '../../support/member-record.ts'
@@ -74,7 +74,7 @@ describe('a mesh', () => {
 
   it('resolves ready() when a member has the share of its partitions that `warm` names', async () => {
     const t = await formed(2, { seed: 812 })
-    const share = vi.spyOn(Partitions.prototype, 'syncedShare').mockReturnValue(0.5)
+    const share = vi.spyOn(Replicator.prototype, 'syncedShare').mockReturnValue(0.5)
     await t.until(Promise.all([mesh(t, 0).ready(), mesh(t, 0).ready({ warm: 0.5 })]))
     const error = await errorOf(t, mesh(t, 0).ready({ warm: 0.9, timeout: '1s' }))
     expect(error.code).toBe('ERR_MESH_TIMEOUT')

@@ -1,5 +1,5 @@
 /**
- * One silence decides who is there (PROTOCOL M4): after 2.5 s a member counts for nothing, and nobody takes its place
+ * One silence decides who is there (membership.md M4): after 2.5 s a member counts for nothing, and nobody takes its place
  * before 3 s. These scenarios have lost writes or failed calls, when several rules answered the question.
  */
 import { describe, expect, it } from 'vitest'

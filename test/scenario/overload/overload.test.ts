@@ -4,7 +4,7 @@
  */
 import { expect, it } from 'vitest'
 import type { Cache } from '../../../lib/api/cache.ts'
-import { Server } from '../../../lib/cluster/rpc/server.ts'
+import { RpcServer } from '../../../lib/cluster/rpc/server.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { plant } from '../../support/plant.ts'
 import { keysOf, mesh, products, replicasOf, times, watch, weighing, withProducts } from '../../support/scenario.ts'
@@ -155,8 +155,8 @@ it('a new process waits for its silent primary, even if it is the only backup it
 it('a read waits for a primary that has no capacity for a second, and calls no loader', async () => {
   const { t, loads } = await meshWithCachedKeys(8495)
   const key = KEYS[replicasOf(t, KEYS).indexOf(1)] as string
-  const [{ serve }, untilMs] = [Server.prototype, t.now + 1_000]
-  plant(Server.prototype, 'serve', function (this: Server, peer, request, respond) {
+  const [{ serve }, untilMs] = [RpcServer.prototype, t.now + 1_000]
+  plant(RpcServer.prototype, 'serve', function (this: RpcServer, peer, request, respond) {
     if (request.type !== 'read' || t.now >= untilMs) return serve.call(this, peer, request, respond)
     respond({ type: 'overloaded' })
     return undefined

@@ -1,4 +1,4 @@
-/** A member that waits for the CPU again and again gives its peers more time (PROTOCOL M4). */
+/** A member that waits for the CPU again and again gives its peers more time (membership.md M4). */
 import { describe, expect, it, vi } from 'vitest'
 import { SimTransport } from '../../../lib/sim/network.ts'
 import type { Cluster } from '../../../lib/testing.ts'

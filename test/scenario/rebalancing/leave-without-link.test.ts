@@ -1,6 +1,6 @@
 /**
  * A member leaves while its link to one of the others is broken. The other hears of the leave from a third member. It
- * becomes primary of some counts, and continues them (PROTOCOL P6).
+ * becomes primary of some counts, and continues them (replication.md P6).
  */
 import { expect, it, vi } from 'vitest'
 import type { LocalMember } from '../../../lib/member/local-member.ts'

@@ -1,4 +1,4 @@
-/** Members that join or leave: the records move first, and the partitions second (PROTOCOL P5). */
+/** Members that join or leave: the records move first, and the partitions second (replication.md P5). */
 import { expect, it, vi } from 'vitest'
 import type { Rebalanced } from '../../../lib/base/observe/stats.ts'
 import type { Cluster } from '../../../lib/testing.ts'

@@ -1,4 +1,4 @@
-/** A member that joins has a part of its copies. If another one crashes then, the older copy must not win (PROTOCOL P3). */
+/** A member that joins has a part of its copies. If another one crashes then, the older copy must not win (replication.md P3). */
 import { expect, it } from 'vitest'
 import type { Cluster } from '../../../lib/testing.ts'
 import { keysOfOnePartition } from '../../support/placed.ts'

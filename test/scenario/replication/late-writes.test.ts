@@ -1,7 +1,7 @@
 /**
  * A primary writes and pauses in the same moment: a suspended machine, a long garbage collection, a debugger. The
  * others declare it dead, and go on with its keys. When it wakes, its late writes meet newer records. They must replace
- * none of them, and each late write counts once or not at all (PROTOCOL P1).
+ * none of them, and each late write counts once or not at all (replication.md P1).
  */
 import { expect, it } from 'vitest'
 import type { Mesh } from '../../../lib/api/mesh.ts'

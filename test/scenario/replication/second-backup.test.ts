@@ -1,4 +1,4 @@
-/** A second backup takes over in a split, and hands the partition on. It has never had the values with one backup (PROTOCOL P7). */
+/** A second backup takes over in a split, and hands the partition on. It has never had the values with one backup (replication.md P7). */
 import { expect, it } from 'vitest'
 import type { Mesh } from '../../../lib/api/mesh.ts'
 import type { Cluster } from '../../../lib/testing.ts'

@@ -4,7 +4,7 @@
  */
 import { afterEach, describe, expect, it, vi } from 'vitest'
 import { BackupsError, type PartialError } from '../../../lib/base/errors.ts'
-import { type ChangeEnd, ChangeRequests } from '../../../lib/cache/client/change-requests.ts'
+import { type ChangeEnd, WriteBatcher } from '../../../lib/cache/client/write-batcher.ts'
 import { CallFailed } from '../../../lib/cluster/rpc/client.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { Rows } from '../../support/rows.ts'
@@ -21,14 +21,8 @@ function underReplicated(reply: ChangeEnd): ChangeEnd {
 
 /** From now on, each write at another member seems to have too few backups. */
 function reportTooFewBackups(): void {
-  const { send } = ChangeRequests.prototype
-  vi.spyOn(ChangeRequests.prototype, 'send').mockImplementation(function (
-    this: ChangeRequests,
-    peer,
-    change,
-    ms,
-    onEnd
-  ) {
+  const { send } = WriteBatcher.prototype
+  vi.spyOn(WriteBatcher.prototype, 'send').mockImplementation(function (this: WriteBatcher, peer, change, ms, onEnd) {
     send.call(this, peer, change, ms, result => onEnd(underReplicated(result)))
   })
 }

@@ -1,6 +1,6 @@
 /**
  * A member that is cut off alone does not know the values of the others. It goes on, but refuses updates of keys that
- * only others may have (PROTOCOL Q8). Otherwise its new value would win after the split, as the later one.
+ * only others may have (requests.md Q8). Otherwise its new value would win after the split, as the later one.
  */
 import { expect, it } from 'vitest'
 import type { Mesh } from '../../../lib/api/mesh.ts'

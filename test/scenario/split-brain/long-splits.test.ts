@@ -1,6 +1,6 @@
 /**
  * A tombstone expires after `tombstoneTtl`. After a longer split, a member may hold values that the others have deleted, and
- * no tombstone is left. So members must drop old records that only one side has (PROTOCOL P7).
+ * no tombstone is left. So members must drop old records that only one side has (replication.md P7).
  */
 import { afterEach, describe, expect, it, vi } from 'vitest'
 import type { Cache } from '../../../lib/api/cache.ts'

@@ -119,7 +119,7 @@ it('a member that is declared dead in a short stall keeps its records, although 
   expect(await t.until(numbers(t, 3).getMany(KEYS))).toEqual(KEYS.map((_, i) => i))
 })
 
-/** The primary still has the invalidated records when it copies them, because its sweep comes later (PROTOCOL P7). */
+/** The primary still has the invalidated records when it copies them, because its sweep comes later (replication.md P7). */
 it('an earlier value of the other side stays replaced if a newcomer takes over right after an invalidation', async () => {
   const t = await withProducts(3, 722)
   t.crash(2)

@@ -1,6 +1,6 @@
 /**
  * A tag that is invalidated during a split removes its own values, and no others. A purge mark has no key, so the removed
- * values leave tombstones instead (PROTOCOL T1). `long-splits.test.ts` has the splits that outlast these tombstones.
+ * values leave tombstones instead (deletes.md T1). `long-splits.test.ts` has the splits that outlast these tombstones.
  */
 import { expect, it } from 'vitest'
 import type { Cluster } from '../../../lib/testing.ts'

@@ -29,11 +29,11 @@ afterEach(() => stopListening())
 
 describe('a tracing channel', () => {
   it('is heard only while somebody listens', () => {
-    expect(nodeTracing.get.isHeard).toBe(false)
+    expect(nodeTracing.get.hasSubscribers).toBe(false)
     listen()
-    expect([nodeTracing.get.isHeard, nodeTracing.set.isHeard]).toEqual([true, false])
+    expect([nodeTracing.get.hasSubscribers, nodeTracing.set.hasSubscribers]).toEqual([true, false])
     stopListening()
-    expect(nodeTracing.get.isHeard).toBe(false)
+    expect(nodeTracing.get.hasSubscribers).toBe(false)
   })
 
   it('tells the begin and the end, and never the value', async () => {

@@ -306,6 +306,6 @@ describe('cacheDefinition', () => {
 
   it('has no ttl for a cache that is known by name alone', () => {
     const { namespace } = cache({ ttl: 1 })
-    expect(bareDefinition('products')).toMatchObject({ ttlMs: Number.NaN, isBare: true, namespace })
+    expect(bareDefinition('products')).toMatchObject({ ttlMs: Number.NaN, isUndeclared: true, namespace })
   })
 })

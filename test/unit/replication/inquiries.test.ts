@@ -1,9 +1,9 @@
 import { expect, test } from 'vitest'
 import { Stats } from '../../../lib/base/observe/stats.ts'
-import { CallFailed, type Client } from '../../../lib/cluster/rpc/client.ts'
-import { Inquiries, type InquiriesDeps } from '../../../lib/replication/inquiries.ts'
+import { CallFailed, type RpcClient } from '../../../lib/cluster/rpc/client.ts'
+import { LogFetcher, type LogFetcherDeps } from '../../../lib/replication/log-fetcher.ts'
 import { RateLimiter } from '../../../lib/replication/rate-limiter.ts'
-import type { Other } from '../../../lib/replication/state/followers.ts'
+import type { ReplicaProgress } from '../../../lib/replication/state/followers.ts'
 import type { Partition } from '../../../lib/replication/state/partition.ts'
 import { fake } from '../../support/fake-context.ts'
 import { ManualClock } from '../cluster/rpc/manual-clock.ts'
@@ -14,20 +14,20 @@ const LACK = { after: 0, below: 0 }
 
 function start(begin: () => void) {
   const clock = new ManualClock()
-  const client = fake<Client>({
+  const client = fake<RpcClient>({
     transfer: (_peer, _request, onEnd) => {
       begin()
       onEnd(new CallFailed('overloaded', false))
     }
   })
-  const inquiries = new Inquiries(
-    fake<InquiriesDeps>({
+  const inquiries = new LogFetcher(
+    fake<LogFetcherDeps>({
       ...{ clock, client, timeoutMs: 500, stats: new Stats(), pace: new RateLimiter(clock, 1e9) },
       hasCallers: () => false
     })
   )
   const partitions = Array.from({ length: MANY }, (_, number) => {
-    const other = fake<Other>({ phase: 'merging' })
+    const other = fake<ReplicaProgress>({ phase: 'merging' })
     const followers = fake<Partition['followers']>({ find: () => other })
     return fake<Partition>({ number, promised: { stamp: 1, member: 'self' }, followers })
   })

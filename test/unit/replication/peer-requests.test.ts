@@ -1,15 +1,15 @@
 import { expect, it } from 'vitest'
-import { PeerRequests, type PeerRequestsDeps } from '../../../lib/replication/peer-requests.ts'
+import { ReplicaHandler, type ReplicaHandlerDeps } from '../../../lib/replication/replica-handler.ts'
 
 type Ask = (peer: string, request: object, respond: () => void) => () => void
 
 it('answers one held question in each turn, and none that was withdrawn', () => {
   const [handlers, turns, answered] = [new Map<string, Ask>(), [] as (() => void)[], [] as string[]]
-  const requests = new PeerRequests({
+  const requests = new ReplicaHandler({
     server: { handle: (type: string, ask: Ask) => handlers.set(type, ask), answer: () => {} },
     clock: { defer: (turn: () => void) => turns.push(turn) },
     topology: { viewHash: () => 1, processesHash: () => 1 }
-  } as unknown as PeerRequestsDeps)
+  } as unknown as ReplicaHandlerDeps)
   requests.hold()
   const [, withdraw] = ['a', 'b', 'c'].map(peer => handlers.get('ask')?.(peer, {}, () => answered.push(peer)))
   requests.release()

@@ -106,9 +106,12 @@ interface Cap {
 function optionsOf(given: CommandArguments, command: 'XADD' | 'XTRIM') {
   let threshold: Omit<Cap, 'removedMax'> | undefined
   let limit: number | undefined
-  let [at, isApproximate, mayCreate] = [0, false, true]
+  let at = 0
+  let isApproximate = false
+  let mayCreate = true
   for (; at < given.length; at++) {
-    const [word, left] = [wordOf(given[at]), given.length - 1 - at]
+    const word = wordOf(given[at])
+    const left = given.length - 1 - at
     if (word === 'NOMKSTREAM' && command === 'XADD') mayCreate = false
     else if (word === 'LIMIT' && left > 0) limit = notNegative(word, given[++at])
     else if ((word === 'MAXLEN' || word === 'MINID') && left > 0) {
@@ -236,7 +239,8 @@ export function range(isReversed: boolean): Command {
     const count = countIn(options) ?? Number.POSITIVE_INFINITY
     const stream = new Stream(held)
     if (held !== undefined && count <= 0) return { reply: null }
-    const [start, end] = [stream.placeOf(low), stream.placeOf(high + 1n)]
+    const start = stream.placeOf(low)
+    const end = stream.placeOf(high + 1n)
     const wanted = Math.min(count, end - start)
     const entries = isReversed ? repliesFrom(stream, end - 1, -1, wanted) : repliesFrom(stream, start, 1, wanted)
     if (entries.length < wanted)

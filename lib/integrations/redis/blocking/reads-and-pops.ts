@@ -132,10 +132,12 @@ function replyOfRead(found: readonly Found[], protocol: Protocol): Reply {
 
 /** `timeoutMs` is undefined without `BLOCK`. */
 function readArgumentsOf([, ...given]: Request) {
-  let [at, count] = [0, 0]
+  let at = 0
+  let count = 0
   let timeoutMs: number | undefined
   for (; wordOf(given[at]) !== 'STREAMS'; at += 2) {
-    const [word, number] = [wordOf(given[at]), given[at + 1]]
+    const word = wordOf(given[at])
+    const number = given[at + 1]
     if (number === undefined || (word !== 'COUNT' && word !== 'BLOCK')) throw new Refusal(SYNTAX_ERROR)
     if (word === 'BLOCK') timeoutMs = timeoutOf(integerOf(number, 'ERR timeout is not an integer or out of range'))
     else count = Math.max(0, Math.min(integerOf(number), Number.MAX_SAFE_INTEGER))

@@ -55,7 +55,8 @@ class Lines {
 
   /** Returns a function that leaves the line. */
   join({ cache, name, question, isShared }: Source, place: Place): () => void {
-    const [hint, identity] = [hintOf(name), JSON.stringify([cache.name, name.toString('latin1'), question])]
+    const hint = hintOf(name)
+    const identity = JSON.stringify([cache.name, name.toString('latin1'), question])
     const lines = this.#byHint.get(hint) ?? new Map<string, Line>()
     const line = lines.get(identity) ?? new Set()
     this.#byHint.set(hint, lines.set(identity, line.add(place)))

@@ -90,7 +90,8 @@ export class Census {
     const awaited = new Set(this.#others())
     if (awaited.size === 0) return []
     this.#listenForAnswers()
-    const [id, untilMs] = [++this.#lastId, performance.now() + WAIT_MS_MAX]
+    const id = ++this.#lastId
+    const untilMs = performance.now() + WAIT_MS_MAX
     const answers: (Counts | null)[] = []
     this.#questions.publish([id, question])
     let timer: NodeJS.Timeout | undefined

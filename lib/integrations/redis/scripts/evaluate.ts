@@ -19,7 +19,8 @@ export async function evaluate(session: Session, [command, source, count, ...res
   const { scripts } = session.databases
   const script = wordOf(command) === 'EVAL' ? await scripts.add(source as Buffer) : scripts.find(`${source}`)
   if (script === undefined) throw new Refusal('NOSCRIPT No matching script. Please use EVAL.')
-  const [keys, given] = [rest.slice(0, keyCount), rest.slice(keyCount)]
+  const keys = rest.slice(0, keyCount)
+  const given = rest.slice(keyCount)
   const [key] = keys
   // A script gets a refusal as a value of Lua, and may ignore it.
   const reported = (reply: Reply) => session.reported(reply)

@@ -49,18 +49,30 @@ describe('events of keys', () => {
   })
 
   it('are prepared only while an event has a listener', () => {
-    expect(cacheEvents.isHeard).toEqual({ load: false, invalidate: false, evict: false, hot: false, loadError: false })
+    expect(cacheEvents.hasSubscribers).toEqual({
+      load: false,
+      invalidate: false,
+      evict: false,
+      hot: false,
+      loadError: false
+    })
     evict('before')
     const [one, other] = [listen('evict', () => received.push(1)), listen('evict', () => received.push(2))]
-    expect(cacheEvents.isHeard).toEqual({ load: false, invalidate: false, evict: true, hot: false, loadError: false })
+    expect(cacheEvents.hasSubscribers).toEqual({
+      load: false,
+      invalidate: false,
+      evict: true,
+      hot: false,
+      loadError: false
+    })
     one()
     one()
-    expect(cacheEvents.isHeard.evict).toBe(true)
+    expect(cacheEvents.hasSubscribers.evict).toBe(true)
     clock.endTurn()
     expect(received).toEqual([])
     evict('a')
     other()
-    expect(cacheEvents.isHeard.evict).toBe(false)
+    expect(cacheEvents.hasSubscribers.evict).toBe(false)
     clock.endTurn()
     expect(received).toEqual([])
   })

@@ -2,11 +2,7 @@ import { beforeEach, describe, expect, it } from 'vitest'
 import { turn } from '../../../../lib/adapters/node-runtime.ts'
 import { noTracing } from '../../../../lib/base/ports/tracing.ts'
 import { Signal } from '../../../../lib/base/signal.ts'
-import {
-  type ChangeEnd,
-  ChangeRequests,
-  type ChangeRequestsDeps
-} from '../../../../lib/cache/client/change-requests.ts'
+import { type ChangeEnd, WriteBatcher, type WriteBatcherDeps } from '../../../../lib/cache/client/write-batcher.ts'
 import { WriteWindows } from '../../../../lib/cache/client/write-windows.ts'
 import { CallFailed } from '../../../../lib/cluster/rpc/client.ts'
 import type { MessageOf, SignedChange } from '../../../../lib/cluster/rpc/messages.ts'
@@ -21,7 +17,7 @@ interface Sent {
 }
 
 let clock: ManualClock
-let requests: ChangeRequests
+let requests: WriteBatcher
 let sent: Sent[]
 
 beforeEach(() => {
@@ -32,7 +28,7 @@ beforeEach(() => {
     sent.push({ peer, keys: changes.map(({ change }) => change.key), timeoutMs, part: onPart, end })
   }
   const deps = { clock, client: { begin, requesting: new Signal() }, timeoutMs: 2_000, tracing: noTracing }
-  requests = new ChangeRequests(deps as unknown as ChangeRequestsDeps, new WriteWindows(clock))
+  requests = new WriteBatcher(deps as unknown as WriteBatcherDeps, new WriteWindows(clock))
 })
 
 /** Returns the results until now; a later one is added. */

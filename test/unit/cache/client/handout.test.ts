@@ -2,7 +2,7 @@ import { getEventListeners } from 'node:events'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { expect, it } from 'vitest'
 import type { Clock } from '../../../../lib/base/ports/runtime.ts'
-import { Handout } from '../../../../lib/cache/client/handout.ts'
+import { DecodePacer } from '../../../../lib/cache/client/decode-pacer.ts'
 import type { Answer } from '../../../../lib/cache/client/read-request.ts'
 import type { GetOptions, Mesh } from '../../../../lib/index.ts'
 import { type Process, World } from '../../../../lib/sim/world.ts'
@@ -58,7 +58,7 @@ it.each([
 
 it('keeps up with callers that need 100 ms in each turn', async () => {
   let workedMs = 0
-  const handout = new Handout({ monotonic: () => workedMs, defer: fn => void setImmediate(fn) } as Clock)
+  const handout = new DecodePacer({ monotonic: () => workedMs, defer: fn => void setImmediate(fn) } as Clock)
   for (let turn = 0; turn < 100; turn++) {
     const answer = { bytes: new Uint8Array(20_000) } as Answer
     for (let caller = 0; caller < 100; caller++) handout.give(answer, { resolve: () => workedMs++ })

@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest'
-import { Backups, type BackupsDeps, HedgeBudget } from '../../../../lib/cache/client/failover.ts'
+import { BackupClient, type BackupClientDeps, HedgeBudget } from '../../../../lib/cache/client/failover.ts'
 
 /** The members that a hedge asks, if the read has gone to 'a' and the partition has these replicas now. */
 function hedgedTo(...replicas: string[]): string[] {
@@ -7,12 +7,12 @@ function hedgedTo(...replicas: string[]): string[] {
   const deps = {
     client: { begin: (peer: string) => ({ departure: asked.push(peer) }) },
     topology: { self: 'reader', replicasOf: () => replicas, isHealthy: () => true },
-    sessionVersions: { seenStamp: () => 0 },
+    monotonicReads: { seenStamp: () => 0 },
     stats: { readsHedgedTotal: 0 },
     budget: new HedgeBudget()
   }
   const read = { request: { definition: { backups: 1 } }, partition: 0, attemptMs: 100 }
-  new Backups(deps as unknown as BackupsDeps).hedge(read as never, 'a', 'silent', () => {})
+  new BackupClient(deps as unknown as BackupClientDeps).hedge(read as never, 'a', 'silent', () => {})
   return asked
 }
 

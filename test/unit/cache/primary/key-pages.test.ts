@@ -1,6 +1,6 @@
 import { beforeEach, describe, expect, it } from 'vitest'
 import { Stats } from '../../../../lib/base/observe/stats.ts'
-import { KEYS_PER_PAGE, KeyPages } from '../../../../lib/cache/primary/key-pages.ts'
+import { KEYS_PER_PAGE, ScanHandler } from '../../../../lib/cache/primary/scan-handler.ts'
 import { PARTITIONS } from '../../../../lib/cluster/placement/hash.ts'
 import type { MessageOf } from '../../../../lib/cluster/rpc/messages.ts'
 import { seededRandom } from '../../../../lib/sim/world.ts'
@@ -18,7 +18,7 @@ beforeEach(() => {
   isPrimaryOf = () => true
   syncing = undefined
   server = new FakeServer()
-  new KeyPages({
+  new ScanHandler({
     ...{ server, store, stats: new Stats() },
     meshClock: fake({ now: () => 5 }),
     partitions: { isSyncing: partition => partition === syncing, whenReady: () => false },

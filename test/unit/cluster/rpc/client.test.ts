@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import { Stats } from '../../../../lib/base/observe/stats.ts'
 import { noTracing } from '../../../../lib/base/ports/tracing.ts'
-import { CallFailed, type CallTerms, Client, type OpenCall } from '../../../../lib/cluster/rpc/client.ts'
+import { CallFailed, type OpenCall, RpcClient, type RpcOptions } from '../../../../lib/cluster/rpc/client.ts'
 import type { MessageOf, Reply } from '../../../../lib/cluster/rpc/messages.ts'
 import { Outbox } from '../../../../lib/cluster/rpc/outbox.ts'
 import { ManualClock } from './manual-clock.ts'
@@ -13,9 +13,9 @@ function setup(heardAtMs = () => Number.NEGATIVE_INFINITY) {
   const transport = new ManualTransport()
   const stats = new Stats()
   const outbox = new Outbox({ transport, clock, stats, meshClock: { now: () => 1 } })
-  const client = new Client({ tracing: noTracing, clock, outbox, stats, heardAtMs })
+  const client = new RpcClient({ tracing: noTracing, clock, outbox, stats, heardAtMs })
   outbox.open('peer', { type: 'waiting' })
-  const ask = (terms: CallTerms = { timeoutMs: 100 }) => client.ask('peer', READ, terms)
+  const ask = (terms: RpcOptions = { timeoutMs: 100 }) => client.ask('peer', READ, terms)
   return { clock, transport, stats, outbox, client, ask }
 }
 

@@ -5,12 +5,12 @@ import { Stats } from '../../../../lib/base/observe/stats.ts'
 import { noLog } from '../../../../lib/base/ports/runtime.ts'
 import { noTracing } from '../../../../lib/base/ports/tracing.ts'
 import type { PeerId } from '../../../../lib/base/ports/transport.ts'
-import { Client } from '../../../../lib/cluster/rpc/client.ts'
+import { RpcClient } from '../../../../lib/cluster/rpc/client.ts'
 import { FrameBuilder } from '../../../../lib/cluster/rpc/frame.ts'
 import { Links } from '../../../../lib/cluster/rpc/links.ts'
 import { MEMBERSHIP_MESSAGES, type Message, type MessageOf, type Reply } from '../../../../lib/cluster/rpc/messages.ts'
 import { Outbox } from '../../../../lib/cluster/rpc/outbox.ts'
-import { Server } from '../../../../lib/cluster/rpc/server.ts'
+import { RpcServer } from '../../../../lib/cluster/rpc/server.ts'
 import { MeshClock } from '../../../../lib/store/version.ts'
 import { record } from '../../../support/member-record.ts'
 import { ManualClock } from './manual-clock.ts'
@@ -45,13 +45,13 @@ function setup(region = '') {
   const log = { ...noLog, warn: (_: object, text: string) => void warned.push(text) }
   const throttledLog = new ThrottledLog({ clock, log, stats })
   const outbox = new Outbox({ transport, clock, stats, meshClock: { now: () => 1 } })
-  const server = new Server({ self: 'self', tracing: noTracing, outbox, stats, throttledLog })
+  const server = new RpcServer({ self: 'self', tracing: noTracing, outbox, stats, throttledLog })
   server.handle('read', peer => {
     said.push(`request of ${peer}`)
     return undefined
   })
   const heardAtMs = (peer: string): number => links.heardAtMs(peer)
-  const client = new Client({ tracing: noTracing, clock, outbox, stats, heardAtMs })
+  const client = new RpcClient({ tracing: noTracing, clock, outbox, stats, heardAtMs })
   const links = new Links({
     ...{ transport, clock, outbox, client, server, stats, log, throttledLog },
     meshClock: new MeshClock(clock),

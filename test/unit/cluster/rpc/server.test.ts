@@ -5,7 +5,7 @@ import { type Logger, noLog } from '../../../../lib/base/ports/runtime.ts'
 import { noTracing } from '../../../../lib/base/ports/tracing.ts'
 import type { Reply } from '../../../../lib/cluster/rpc/messages.ts'
 import { Outbox } from '../../../../lib/cluster/rpc/outbox.ts'
-import { type Admission, type Handler, Server } from '../../../../lib/cluster/rpc/server.ts'
+import { type Admission, type Handler, RpcServer } from '../../../../lib/cluster/rpc/server.ts'
 import { ManualClock } from './manual-clock.ts'
 import { ManualTransport } from './manual-transport.ts'
 import { READ } from './read-request.ts'
@@ -16,7 +16,7 @@ function setup(handler: Handler<'read'>, log: Logger = noLog) {
   const stats = new Stats()
   const outbox = new Outbox({ transport, clock, stats, meshClock: { now: () => 1 } })
   const throttledLog = new ThrottledLog({ clock, log, stats })
-  const server = new Server({ self: 'self', tracing: noTracing, outbox, stats, throttledLog })
+  const server = new RpcServer({ self: 'self', tracing: noTracing, outbox, stats, throttledLog })
   server.handle('read', handler)
   outbox.open('peer', { type: 'waiting' })
   clock.endTurn()

@@ -18,24 +18,24 @@ const SILENT_MS = 250
 const SILENT_PARTS = 5
 const RETAKE_MS = 10
 
-export interface TakeoversDeps extends Pick<Context, 'self' | 'clock' | 'meshClock' | 'topology'> {
+export interface TakeoverSchedulerDeps extends Pick<Context, 'self' | 'clock' | 'meshClock' | 'topology'> {
   readonly store: Pick<Store, 'setRole'>
   readonly partitionAt: (number: number) => Partition
   /** The partitions in which this member is first in rank, and that are not complete. */
   readonly syncing: ReadonlySet<Partition>
 }
 
-export class Takeovers {
+export class TakeoverScheduler {
   /** The highest stamp of an epoch that this member has heard of. */
   lastEpochStamp = 0
-  readonly #deps: TakeoversDeps
+  readonly #deps: TakeoverSchedulerDeps
   readonly #queue: TakeoverQueue
   /** This member is back from its files or from a stall, and has not heard all others since. */
   #isBack = false
   #isRetakeDue = false
   #isStopped = false
 
-  constructor(deps: TakeoversDeps) {
+  constructor(deps: TakeoverSchedulerDeps) {
     this.#deps = deps
     this.#queue = new TakeoverQueue({
       clock: deps.clock,
@@ -119,8 +119,8 @@ export class Takeovers {
 
   /**
    * A log from files or from before a stall does not name the member that has led the partition since. So any member may
-   * have newer records, and each one must answer or be declared dead (PROTOCOL P3). A member without files may copy such
-   * a log while the members of the previous mesh leave, so it waits for those (PROTOCOL D3).
+   * have newer records, and each one must answer or be declared dead (replication.md P3). A member without files may copy such
+   * a log while the members of the previous mesh leave, so it waits for those (persistence.md D3).
    */
   #awaitsNewerLog({ isDoubted, followers }: Partition): boolean {
     const { awaited } = followers

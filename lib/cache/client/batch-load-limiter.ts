@@ -6,7 +6,7 @@
  */
 import { BusyMap } from '../../base/busy-map.ts'
 
-export class LoadShares {
+export class BatchLoadLimiter {
   #calls = 0
   /** The number of reads under way, by their encoded key. */
   readonly #reads = new BusyMap<string, number>()

@@ -17,7 +17,7 @@ import type {
 } from '../../cluster/rpc/messages.ts'
 import { keepTermsOf } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
-import type { Partitions } from '../../replication/partitions.ts'
+import type { Replicator } from '../../replication/replicator.ts'
 import {
   ELAPSED_MS,
   type Expiry,
@@ -32,7 +32,7 @@ import {
 import { ASIDE, entryBytes, type StoredRecord, tombstoneFor } from '../../store/record.ts'
 import { sendsValues } from '../../store/region-mode.ts'
 import type { Store } from '../../store/store.ts'
-import type { Loads } from '../loading/loads.ts'
+import type { LoadCoordinator } from '../loading/load-coordinator.ts'
 import { RowVersions } from './row-versions.ts'
 
 /** The touches of parallel requests overtake each other. A TTL that is shorter by so little is not worth a new version. */
@@ -78,7 +78,7 @@ export interface Made<Reply = ChangeResult> {
 
 /**
  * An extension point: the part of a feature in the changes of keys (`member/feature.ts`). A feature writes records with
- * the public methods of `Changes`.
+ * the public methods of `ChangeApplier`.
  */
 export interface ChangeRules {
   /** Makes a change that the core does not know, or one that is for the origin too. Undefined if it is not its own. */
@@ -101,21 +101,22 @@ export interface ChangeQueue {
   add(peer: PeerId, signed: SignedChange, make: () => void): boolean
 }
 
-export interface ChangesDeps extends Pick<Context, 'meshClock' | 'topology' | 'catalog' | 'versions' | 'cacheEvents'> {
+export interface ChangeApplierDeps
+  extends Pick<Context, 'meshClock' | 'topology' | 'catalog' | 'versions' | 'cacheEvents'> {
   readonly tombstoneTtlMs: number
   readonly store: Store
-  readonly loads: Pick<Loads, 'changed'>
-  readonly partitions: Pick<Partitions, 'changed'>
+  readonly loads: Pick<LoadCoordinator, 'changed'>
+  readonly partitions: Pick<Replicator, 'changed'>
   readonly changeRules: readonly ChangeRules[]
 }
 
-export class Changes {
+export class ChangeApplier {
   readonly rowVersions: RowVersions
-  readonly #deps: ChangesDeps
+  readonly #deps: ChangeApplierDeps
   /** The tombstones that the superseding records of this split will leave. */
   #splitTombstoneBytes = 0
 
-  constructor(deps: ChangesDeps) {
+  constructor(deps: ChangeApplierDeps) {
     this.#deps = deps
     this.rowVersions = new RowVersions(deps)
   }
@@ -167,14 +168,14 @@ export class Changes {
   #remove(request: ChangeOf<'remove'>, mark: Mark): Made<MessageOf<'removed'>> {
     const found = this.valueAt(request)
     for (const rules of this.#deps.changeRules) rules.removing?.(request)
-    // A new version of an old value would win over the one that others wrote during a stall (PROTOCOL Q8).
+    // A new version of an old value would win over the one that others wrote during a stall (requests.md Q8).
     if (request.soft && found !== undefined && !this.#deps.topology.losses.mayBeReplaced(found))
       return this.#soften(request, found, mark)
     const record = this.delete(request, mark)
     return { reply: { type: 'removed', existed: found !== undefined, stamp: record.stamp }, record }
   }
 
-  /** Makes the value stale. The new version tells near caches, running loads and comparisons of it (PROTOCOL T6). */
+  /** Makes the value stale. The new version tells near caches, running loads and comparisons of it (deletes.md T6). */
   #soften(request: ChangeOf<'remove'>, found: StoredRecord, mark: Mark): Made<MessageOf<'removed'>> {
     const nowMs = this.#deps.meshClock.now()
     const existed = freshUntil(found) > nowMs
@@ -197,7 +198,7 @@ export class Changes {
 
   /**
    * The value is the same, so its version stays. But of two records with one version, the later expiry wins. So an
-   * earlier expiry needs a new version (PROTOCOL C3). `supersedesUntilMs` needs none, because it comes from older versions.
+   * earlier expiry needs a new version (clock.md C3). `supersedesUntilMs` needs none, because it comes from older versions.
    */
   #touch(request: ChangeOf<'touch'>): Made {
     const { store, versions } = this.#deps
@@ -211,7 +212,7 @@ export class Changes {
     if (expiry.expiresAtMs < found.expiresAtMs)
       return { reply, record: this.put(request, 'value', found.bytes, expiry, { isForRegions: isCopied, regions }) }
     const isForRegions = isCopied || store.isUnacknowledged(request.namespace, request.key)
-    // With fewer backups this version would count as evicted, and the remaining backups might drop it too (PROTOCOL P7).
+    // With fewer backups this version would count as evicted, and the remaining backups might drop it too (replication.md P7).
     const backups = Math.max(found.backups, request.backups)
     const record = store.superseding({ ...found, ...expiry, isForRegions, regions, backups }, found)
     return { reply, record: store.put(record) ? record : undefined }
@@ -270,7 +271,7 @@ export class Changes {
   /** Writes a tombstone. */
   delete(target: Target, mark = OWN_CHANGE): StoredRecord {
     const { cacheEvents, tombstoneTtlMs } = this.#deps
-    if (cacheEvents.isHeard.invalidate) cacheEvents.tell('invalidate', target.namespace, { key: target.key })
+    if (cacheEvents.hasSubscribers.invalidate) cacheEvents.tell('invalidate', target.namespace, { key: target.key })
     const bytes = mark.note === undefined ? NO_BYTES : new TextEncoder().encode(mark.note)
     return this.put(target, 'tombstone', bytes, this.#expiryIn(tombstoneTtlMs), mark)
   }
@@ -306,7 +307,7 @@ export class Changes {
   }
 
   /**
-   * The other side of a split may have an older value that this side has never seen (PROTOCOL T1). The tombstones must
+   * The other side of a split may have an older value that this side has never seen (deletes.md T1). The tombstones must
    * cause no eviction, because each one would cost that side its earlier writes (P7).
    */
   #supersedingInSplit(namespace: string, key: string, expiry: Expiry): Expiry {
@@ -327,7 +328,7 @@ export class Changes {
 
   /**
    * Keeps an unacknowledged cross-region change as a tombstone, before a record that is not for other regions replaces
-   * it (PROTOCOL R3).
+   * it (regions.md R3).
    */
   setAside(namespace: string, key: string): void {
     const { store } = this.#deps
@@ -345,7 +346,7 @@ export class Changes {
 }
 
 /**
- * A value that has expired already deletes the one before it (PROTOCOL T1). A transaction deletes in this way. A comparison
+ * A value that has expired already deletes the one before it (deletes.md T1). A transaction deletes in this way. A comparison
  * that expects no value has nothing to delete.
  */
 export function isEndedWrite(change: Change): boolean {

@@ -1,5 +1,5 @@
 /**
- * Lets a primary make room for a full backup (PROTOCOL P7).
+ * Lets a primary make room for a full backup (replication.md P7).
  *
  * A member evicts only its own values. If a backup is full before its primaries are, their copies push these values out.
  * In the end it must give up whole partitions, with the copies of all caches. This happens easily: three processes on two
@@ -24,16 +24,16 @@ const EXTRA_FACTOR = 3
 /** This keeps the turn short. */
 const EXTRA_BYTES_MAX = 256 * 1024
 
-export interface FullBackupsDeps extends Pick<Context, 'self' | 'clock' | 'topology' | 'versions'> {
+export interface BackupPressureDeps extends Pick<Context, 'self' | 'clock' | 'topology' | 'versions'> {
   readonly store: Pick<Store, 'bytesMax' | 'backupCapacity' | 'namespaces' | 'ownBytesOf' | 'evictOwn'>
 }
 
-export class FullBackups {
-  readonly #deps: FullBackupsDeps
+export class BackupPressure {
+  readonly #deps: BackupPressureDeps
   #settledAtMs = 0
   #placedAtMs = 0
 
-  constructor(deps: FullBackupsDeps) {
+  constructor(deps: BackupPressureDeps) {
     this.#deps = deps
   }
 

@@ -4,7 +4,7 @@
  */
 import { RisingMap } from '../../base/rising-map.ts'
 
-export class LongCalls {
+export class CallTracker {
   /** By their numbers. A set of promises would keep their results in memory for long (`base/busy-map.ts`). */
   readonly #running = new RisingMap<true>()
   #last = 0

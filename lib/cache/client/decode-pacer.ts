@@ -1,5 +1,5 @@
 /**
- * Gives one large value to many callers, over several turns (PROTOCOL Q5).
+ * Gives one large value to many callers, over several turns (requests.md Q5).
  *
  * The value arrives once, but each caller decodes a copy. A thousand copies in one turn would take a gigabyte, and stop
  * this process until the others declare it dead.
@@ -26,7 +26,7 @@ function serve(caller: Receiver, answer: Answer | undefined): void {
   caller.resolve(answer)
 }
 
-export class Handout {
+export class DecodePacer {
   waitingCallers = 0
   readonly #timer: TurnTimer
   /** The bytes name a line, because reads that wait for one load in this process share them too. */

@@ -1,5 +1,5 @@
 /**
- * A load in this process, for a read that the mesh does not answer (PROTOCOL Q4). A read with a loader never fails
+ * A load in this process, for a read that the mesh does not answer (requests.md Q4). A read with a loader never fails
  * because of the mesh, and never waits long for it.
  *
  *   150 ms without an answer ─▶ does a healthy member load the value or answer earlier reads, or does the partition move?
@@ -22,7 +22,7 @@ import type { Context } from '../../cluster/topology/context.ts'
 import { isOriginAnswer } from '../loading/run-loader.ts'
 import type { Primary } from '../primary/primary.ts'
 import { isNoAnswer } from './call-errors.ts'
-import type { Answer, FailedLoad, OpenRead, SessionVersions } from './read-request.ts'
+import type { Answer, FailedLoad, MonotonicReads, OpenRead } from './read-request.ts'
 
 /**
  * The wait has so many parts, and a process ends at most one of them in each turn of its event loop. So a slow process
@@ -31,16 +31,16 @@ import type { Answer, FailedLoad, OpenRead, SessionVersions } from './read-reque
  */
 const WAIT_PARTS = 6
 
-interface LocalLoadDeps extends Pick<Context, 'client' | 'topology'> {
+interface FallbackLoadDeps extends Pick<Context, 'client' | 'topology'> {
   readonly primary: Pick<Primary, 'loads'>
-  readonly sessionVersions: SessionVersions
-  readonly localLoads: Deadlines<LocalLoad>
+  readonly monotonicReads: MonotonicReads
+  readonly localLoads: Deadlines<FallbackLoad>
 }
 
 /** Its deadline is the time that the mesh has to answer. */
-export class LocalLoad extends Wait {
+export class FallbackLoad extends Wait {
   readonly #read: OpenRead
-  readonly #deps: LocalLoadDeps
+  readonly #deps: FallbackLoadDeps
   readonly #load: () => void
   #hasBegun = false
   /** So many parts of that time are left, each of this length. */
@@ -51,7 +51,7 @@ export class LocalLoad extends Wait {
   #failure: FailedLoad | undefined
   hasMeshFailed = false
 
-  private constructor(read: OpenRead, deps: LocalLoadDeps) {
+  private constructor(read: OpenRead, deps: FallbackLoadDeps) {
     super()
     this.#read = read
     this.#deps = deps
@@ -60,10 +60,10 @@ export class LocalLoad extends Wait {
   }
 
   /** The mesh is asked now. Undefined if no loader may replace its answer. `warm` needs a result that is stored. */
-  static for(read: OpenRead, deps: LocalLoadDeps): LocalLoad | undefined {
+  static for(read: OpenRead, deps: FallbackLoadDeps): FallbackLoad | undefined {
     const { isExact, loader, freshness } = read.request
     if (isExact === true || loader === undefined || freshness === 'warm') return undefined
-    const localLoad = new LocalLoad(read, deps)
+    const localLoad = new FallbackLoad(read, deps)
     localLoad.#wait()
     return localLoad
   }
@@ -87,8 +87,8 @@ export class LocalLoad extends Wait {
   recentResult(): Answer | FailedLoad | undefined {
     const { request } = this.#read
     if (request.freshness === 'refresh') return undefined
-    const { primary, sessionVersions, topology } = this.#deps
-    const seenStamp = sessionVersions.seenStamp(this.#read)
+    const { primary, monotonicReads, topology } = this.#deps
+    const seenStamp = monotonicReads.seenStamp(this.#read)
     const reply = primary.loads.localResult(request.definition.namespace, request.encodedKey, seenStamp)
     return reply && this.#read.answerIn(reply, topology.self)
   }
@@ -128,7 +128,7 @@ export class LocalLoad extends Wait {
     this.#hasBegun = true
     this.#deps.localLoads.clear(this)
     const { awaitedPeer } = this.#read
-    if (awaitedPeer !== undefined) this.#deps.client.waitedInVain.emit(awaitedPeer)
+    if (awaitedPeer !== undefined) this.#deps.client.gaveUpOn.emit(awaitedPeer)
     this.#load()
   }
 
@@ -136,8 +136,8 @@ export class LocalLoad extends Wait {
     const { request, isOver } = this.#read
     const { definition, encodedKey: key, loader, freshness } = request
     if (isOver || loader === undefined) return
-    const { primary, sessionVersions, topology } = this.#deps
-    const seenStamp = sessionVersions.seenStamp(this.#read)
+    const { primary, monotonicReads, topology } = this.#deps
+    const seenStamp = monotonicReads.seenStamp(this.#read)
     const localRequest = { namespace: definition.namespace, key, run: { definition, loader }, freshness, seenStamp }
     this.#withdraw = primary.loads.loadLocally(topology.self, localRequest, reply =>
       this.#loaded(this.#read.answerIn(reply, topology.self))

@@ -1,7 +1,7 @@
 /**
  * Callers of this process that read the same key at the same time share one request.
  *
- * A caller may join a read only until its request has left this process (PROTOCOL Q5):
+ * A caller may join a read only until its request has left this process (requests.md Q5):
  *
  *   1. get A leaves ─ the primary answers v1 ─ a set of v2 is acknowledged ─ get B begins ─ v1 arrives.
  *      If B had joined A, B would return a value that was overwritten before B began.
@@ -22,8 +22,8 @@ import { type Copy, IN_PLACE, type StoredRecord } from '../../store/record.ts'
 import { warnUndecodable } from '../loading/run-loader.ts'
 import type { NearCache, NearEntry } from '../near-cache/near-cache.ts'
 import type { NearCaches } from '../near-cache/near-caches.ts'
-import { Handout } from './handout.ts'
-import { type Caller, fail, Read, type ReadDeps } from './read.ts'
+import { DecodePacer } from './decode-pacer.ts'
+import { type Caller, fail, PendingRead, type PendingReadDeps } from './pending-read.ts'
 import { type Answer, isRetained, type ReadRequest, type Stored } from './read-request.ts'
 
 /** Callers of this process that may wait for an answer. Beyond that, new ones are refused. */
@@ -41,19 +41,19 @@ export interface WaitLimits extends CallLimits {
 }
 
 /** The reads of this process. */
-export class Reads {
-  readonly #deps: ReadDeps
+export class ReadCoalescer {
+  readonly #deps: PendingReadDeps
   /**
    * The latest read in each partition, which others may join. A map would leave old tables behind, because each read is
    * added and removed. These tables keep reads alive until the next full garbage collection.
    */
-  readonly #latest = new Array<Read | undefined>(PARTITIONS).fill(undefined)
-  readonly #onOver = (read: Read): void => this.#readEnded(read)
+  readonly #latest = new Array<PendingRead | undefined>(PARTITIONS).fill(undefined)
+  readonly #onOver = (read: PendingRead): void => this.#readEnded(read)
   #callers = 0
 
-  constructor(deps: Omit<ReadDeps, 'handout' | 'localLoads' | 'staying'>) {
-    const localLoads: ReadDeps['localLoads'] = new Deadlines(deps.clock, load => load.partOver())
-    this.#deps = { ...deps, handout: new Handout(deps.clock), localLoads, staying: new Set() }
+  constructor(deps: Omit<PendingReadDeps, 'handout' | 'localLoads' | 'staying'>) {
+    const localLoads: PendingReadDeps['localLoads'] = new Deadlines(deps.clock, load => load.partOver())
+    this.#deps = { ...deps, handout: new DecodePacer(deps.clock), localLoads, staying: new Set() }
   }
 
   get isHandingOut(): boolean {
@@ -62,19 +62,19 @@ export class Reads {
 
   /** The value of a key that this member is primary of. Decode it within this turn, because its bytes are no copy. */
   readHere({ namespace, counters }: CacheDefinition, encodedKey: string): StoredRecord | undefined {
-    const { primary, topology, sessionVersions } = this.#deps
+    const { primary, topology, monotonicReads } = this.#deps
     const { self } = topology
     if (topology.primaryOfKey(namespace, encodedKey) !== self || !topology.isReachable(self)) return undefined
     const found = primary.plainValue(namespace, encodedKey)
     if (found === undefined) return undefined
     counters.reads.local++
-    sessionVersions.seen(found.partition, found.backups, found.stamp)
+    monotonicReads.seen(found.partition, found.backups, found.stamp)
     return found
   }
 
-  /** The primary may have sent this value unasked. No backup may return an older one from now on (PROTOCOL Q6). */
+  /** The primary may have sent this value unasked. No backup may return an older one from now on (requests.md Q6). */
   noteSeen({ backups }: CacheDefinition, { partition, stamp }: NearEntry): void {
-    this.#deps.sessionVersions.seen(partition, backups, stamp)
+    this.#deps.monotonicReads.seen(partition, backups, stamp)
   }
 
   /** `keepsCopy`: this member wants a near copy of the value. */
@@ -91,7 +91,7 @@ export class Reads {
 
   /**
    * Loads a key in this process, because its value could not be decoded. Without a loader the error stays. The result is
-   * not stored: two releases with different codecs would replace each other's value at each read (PROTOCOL Q4).
+   * not stored: two releases with different codecs would replace each other's value at each read (requests.md Q4).
    */
   loadInstead(error: unknown, request: ReadRequest, limits: WaitLimits): Promise<Answer | undefined> {
     if (!(error instanceof Undecodable) || request.loader === undefined) return Promise.reject(error)
@@ -99,11 +99,11 @@ export class Reads {
     return this.read({ ...request, freshness: 'fresh', isLocal: true }, limits)
   }
 
-  #joinOrBegin(request: ReadRequest, caller: Caller, keepsCopy: boolean): Read {
+  #joinOrBegin(request: ReadRequest, caller: Caller, keepsCopy: boolean): PendingRead {
     const partition = this.#deps.topology.partitionOf(request.definition.namespace, request.encodedKey)
     const latest = this.#latest[partition]
     const isJoined = latest !== undefined && mayJoin(latest, request)
-    const read = isJoined ? latest : new Read(request, partition, this.#deps, this.#onOver)
+    const read = isJoined ? latest : new PendingRead(request, partition, this.#deps, this.#onOver)
     this.#callers++
     callerBegan()
     read.callers.push(caller)
@@ -117,14 +117,14 @@ export class Reads {
     return read
   }
 
-  #readEnded(read: Read): void {
+  #readEnded(read: PendingRead): void {
     this.#callers -= read.waitingCallers
     callersEnded(read.waitingCallers)
     if (this.#latest[read.partition] === read) this.#latest[read.partition] = undefined
   }
 
   /** Sets the caller's own deadline and signal, if it has any. */
-  #limitWait(read: Read, caller: Caller, { signal, timeoutMs, beganMs }: WaitLimits): void {
+  #limitWait(read: PendingRead, caller: Caller, { signal, timeoutMs, beganMs }: WaitLimits): void {
     if (signal === undefined && timeoutMs === undefined) return
     const giveUp = (reason: unknown): void => this.#callerGaveUp(read, caller, reason)
     const onLate = (): void =>
@@ -143,9 +143,9 @@ export class Reads {
     caller.clearLimits = clearLimits
   }
 
-  #callerGaveUp(read: Read, caller: Caller, reason: unknown): void {
+  #callerGaveUp(read: PendingRead, caller: Caller, reason: unknown): void {
     fail(caller, reason)
-    // The read has completed, and the caller has waited for its turn (`handout.ts`).
+    // The read has completed, and the caller has waited for its turn (`decode-pacer.ts`).
     if (!caller.isWaiting) return
     caller.isWaiting = false
     this.#callers--
@@ -164,11 +164,11 @@ export class Reads {
 }
 
 function mayJoin(
-  read: Read,
+  read: PendingRead,
   { definition, encodedKey, mode, freshness, isLocal, isExact, needsBytes }: ReadRequest
 ): boolean {
   const { request } = read
-  // Local loads are shared by rules of their own (`cache/loading/loads.ts`).
+  // Local loads are shared by rules of their own (`cache/loading/load-coordinator.ts`).
   if (isLocal === true || request.isLocal === true) return false
   // An exact read waits for a slow primary, and any other one must not.
   if (isExact !== request.isExact) return false
@@ -194,13 +194,13 @@ export type From = 'near' | 'primary' | undefined
  * The reads of one cache: from its near cache, or else by a shared request. The near cache is looked up once for each
  * definition.
  */
-export class CacheReads {
+export class NearFirstReader {
   readonly #nearCaches: NearCaches
-  readonly #reads: Reads
+  readonly #reads: ReadCoalescer
   #definition: CacheDefinition | undefined
   #near: NearCache | undefined
 
-  constructor(nearCaches: NearCaches, reads: Reads) {
+  constructor(nearCaches: NearCaches, reads: ReadCoalescer) {
     this.#nearCaches = nearCaches
     this.#reads = reads
   }
@@ -216,7 +216,7 @@ export class CacheReads {
     return entry
   }
 
-  /** Like `Reads.readHere`. Callers share a frozen value through a near entry. */
+  /** Like `ReadCoalescer.readHere`. Callers share a frozen value through a near entry. */
   readHere(definition: CacheDefinition, encodedKey: string): Stored | NearEntry | undefined {
     const record = this.#reads.readHere(definition, encodedKey)
     if (record === undefined || !definition.isFrozen) return record

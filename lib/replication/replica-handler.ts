@@ -8,32 +8,32 @@ import { PARTITIONS } from '../cluster/placement/hash.ts'
 import type { MessageOf, Reply } from '../cluster/rpc/messages.ts'
 import type { Context } from '../cluster/topology/context.ts'
 import type { Store } from '../store/store.ts'
+import type { BackupPressure } from './backup-pressure.ts'
 import type { DedupTable } from './dedup-table.ts'
-import type { FullBackups } from './full-backups.ts'
 import { completed } from './grown-records.ts'
 import type { SentTombstones } from './sent-tombstones.ts'
 import { isRelease, type Receipt, withPartition } from './state/entries.ts'
 import { isSameEpoch } from './state/history.ts'
 import type { Partition } from './state/partition.ts'
-import type { Takeovers } from './takeovers.ts'
+import type { TakeoverScheduler } from './takeover-scheduler.ts'
 
 const PAGE_BYTES_MAX = 512 * 1024
 
-export interface PeerRequestsDeps extends Pick<Context, 'clock' | 'server' | 'stats' | 'topology'> {
+export interface ReplicaHandlerDeps extends Pick<Context, 'clock' | 'server' | 'stats' | 'topology'> {
   readonly store: Store
-  readonly fullBackups: FullBackups
+  readonly fullBackups: BackupPressure
   readonly dedupTable: DedupTable
   readonly sentTombstones: SentTombstones
-  readonly takeovers: Pick<Takeovers, 'heardEpoch' | 'lastEpochStamp'>
+  readonly takeovers: Pick<TakeoverScheduler, 'heardEpoch' | 'lastEpochStamp'>
   readonly partitionAt: (number: number) => Partition
 }
 
-export class PeerRequests {
-  readonly #deps: PeerRequestsDeps
+export class ReplicaHandler {
+  readonly #deps: ReplicaHandlerDeps
   /** Requests of type `ask` that wait for `release`. Undefined if they need not wait. */
   #askers: Set<() => void> | undefined
 
-  constructor(deps: PeerRequestsDeps) {
+  constructor(deps: ReplicaHandlerDeps) {
     this.#deps = deps
     const { server } = deps
     server.handle('ask', (peer, request, respond) => {

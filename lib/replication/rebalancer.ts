@@ -1,5 +1,5 @@
 /**
- * Data moves first, partitions second (PROTOCOL P5). The record of a member says which weight it will have. So all
+ * Data moves first, partitions second (replication.md P5). The record of a member says which weight it will have. So all
  * members know the placement table that comes next, and the primaries copy their records to its replicas.
  *
  *   newcomer ─▶ "I will have weight 1" ─▶ primaries copy ─▶ "all copies are there" ─▶ the newcomer takes its weight
@@ -22,19 +22,19 @@ const ANSWER_MS_MAX = 2_000
 /** After this time, a primary answers that copies are still missing. */
 const KEEP_MS_MAX = 500
 
-export interface PlannedChangesDeps extends Pick<Context, 'self' | 'clock' | 'client' | 'server' | 'topology'> {
+export interface RebalancerDeps extends Pick<Context, 'self' | 'clock' | 'client' | 'server' | 'topology'> {
   readonly partitionAt: (number: number) => Partition
   /** The features of this member may delay a planned change (`member/feature.ts`). */
   readonly allowsWeight: () => boolean
 }
 
-export class PlannedChanges {
-  readonly #deps: PlannedChangesDeps
+export class Rebalancer {
+  readonly #deps: RebalancerDeps
   /** The members that wait for an answer. */
   readonly #askers = new Set<Respond>()
   #isWatching = false
 
-  constructor(deps: PlannedChangesDeps) {
+  constructor(deps: RebalancerDeps) {
     this.#deps = deps
     deps.server.handle('prepare', (peer, { weight }, respond) => {
       if (deps.topology.recordOf(peer)?.nextWeight !== weight) return void respond({ type: 'notPrimary' })

@@ -7,17 +7,17 @@ import type { Evicted, Purge, RemovalListener } from '../store/memory-limit.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { RecordKey } from '../store/scan.ts'
 import type { Store } from '../store/store.ts'
-import type { Reminders } from './reminders.ts'
+import type { PeriodicNotices } from './periodic-notices.ts'
 import type { Partition } from './state/partition.ts'
 
-export interface RemovalsDeps {
+export interface PurgeTrackerDeps {
   readonly store: Store
-  readonly reminders: Pick<Reminders, 'givenUp'>
+  readonly reminders: Pick<PeriodicNotices, 'givenUp'>
   readonly partitionAt: (number: number) => Partition
   readonly onChanged: (record: StoredRecord) => void
 }
 
-export class Removals implements RemovalListener {
+export class PurgeTracker implements RemovalListener {
   /**
    * A record was purged, and the log does not show it. With a `position`, a reader that has the log up to there may
    * ignore it.
@@ -27,9 +27,9 @@ export class Removals implements RemovalListener {
   readonly purged = new Signal<{ readonly partition: number; readonly position: number; readonly purge: Purge }>()
   /** The partition did not fit here. */
   readonly emptied = new Signal<number>()
-  readonly #deps: RemovalsDeps
+  readonly #deps: PurgeTrackerDeps
 
-  constructor(deps: RemovalsDeps) {
+  constructor(deps: PurgeTrackerDeps) {
     this.#deps = deps
     deps.store.reportRemovalsTo(this)
   }

@@ -7,8 +7,8 @@
 import type { Store } from '../../store/store.ts'
 import {
   type Entry,
-  type Lack,
   type Log,
+  type LogGap,
   type LogPage,
   type LogState,
   NOTHING_PURGED,
@@ -19,19 +19,19 @@ import {
   type Start
 } from './entries.ts'
 import {
-  type Course,
   type Epoch,
   forkOf,
   type History,
   isSameEpoch,
   knownUpTo,
+  type LogLineage,
   lastEpoch,
   type NewEpoch,
   withEpoch
 } from './history.ts'
 import { joined, PurgeMarks, purgedUpTo } from './purge-marks.ts'
 
-export interface OwnLogDeps {
+export interface LocalLogDeps {
   readonly store: Pick<Store, 'lastPosition' | 'lastEntry' | 'raisePosition'>
   /** The entries of all partitions. */
   readonly log: Log
@@ -41,7 +41,7 @@ const NO_HISTORY: History = []
 const ALL_PURGED: PurgeMark = { ...NOTHING_PURGED, stamp: Number.POSITIVE_INFINITY }
 const ALL_BYTES = Number.POSITIVE_INFINITY
 
-export class OwnLog implements Course {
+export class LocalLog implements LogLineage {
   readonly purged = new PurgeMarks()
   /** This member has given its copy up, and the primary has not begun again. */
   isFull = false
@@ -53,9 +53,9 @@ export class OwnLog implements Course {
   #depth = 0
   #lacksBelow = 0
   readonly #number: number
-  readonly #deps: OwnLogDeps
+  readonly #deps: LocalLogDeps
 
-  constructor(number: number, deps: OwnLogDeps) {
+  constructor(number: number, deps: LocalLogDeps) {
     this.#number = number
     this.#deps = deps
   }
@@ -122,7 +122,7 @@ export class OwnLog implements Course {
    * A page for a new primary. The last one has the digests of all records, if some were purged since its fork. Undefined if
    * this member has dropped the partition since it told its state.
    */
-  pageFor(lack: Lack, from: number, bytesMax: number): LogPage | undefined {
+  pageFor(lack: LogGap, from: number, bytesMax: number): LogPage | undefined {
     if (this.isEmpty) return undefined
     const { log } = this.#deps
     const page = log.read(this.#number, lack, { rank: 0, from, bytesMax })
@@ -138,7 +138,9 @@ export class OwnLog implements Course {
     // An eviction after the end of the other log is no change of its own. Its member drops that log at this part.
     if (Math.max(other.last, Math.min(other.purged.position, other.upTo)) > knownUpTo(this, other)) return undefined
     const { log } = this.#deps
-    const [partition, fork, { depth }] = [this.#number, forkOf(this, other), other]
+    const partition = this.#number
+    const fork = forkOf(this, other)
+    const { depth } = other
     const { history, upTo, purged, stamp } = this.state()
     const { entries, isComplete } = log.read(
       partition,

@@ -1,5 +1,5 @@
 /**
- * Operations that ask many members: `clear`, `invalidateTag` (PROTOCOL T4) and `keys`.
+ * Operations that ask many members: `clear`, `invalidateTag` (deletes.md T4) and `keys`.
  *
  *   clear ─▶ ask all data members for their clocks ─▶ make a stamp above all of them: older records are deleted
  *         ─▶ send it to each until it has confirmed or departed ─▶ has a member joined? ask it too ─▶ done
@@ -31,8 +31,8 @@ import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts
 import type { Context } from '../../cluster/topology/context.ts'
 import type { Store } from '../../store/store.ts'
 import type { Broadcasts } from '../near-cache/broadcasts.ts'
-import { tombstonesOf } from '../primary/clears.ts'
-import { KEYS_PER_PAGE } from '../primary/key-pages.ts'
+import { tombstonesOf } from '../primary/clear-handler.ts'
+import { KEYS_PER_PAGE } from '../primary/scan-handler.ts'
 import { type AskDeps, askMember } from './ask-member.ts'
 import { listOf, type Names, noDataMember, overloaded, unexpected } from './call-errors.ts'
 
@@ -43,7 +43,7 @@ const ROUNDS_AT_ONCE_MAX = 4
 /** The rounds that run or wait. Each listing keeps a set of all its unseen partitions. */
 const OPEN_ROUNDS_MAX = 1_024
 
-export interface BroadcastDeps extends AskDeps, Pick<Context, 'meshClock'> {
+export interface ScatterGatherDeps extends AskDeps, Pick<Context, 'meshClock'> {
   readonly store: Pick<Store, 'addRangeTombstone'>
   readonly broadcasts: Pick<Broadcasts, 'cleared'>
 }
@@ -53,13 +53,13 @@ type Definition = Pick<CacheDefinition, 'name' | 'namespace'>
 export type ClearTarget = Pick<MessageOf<'clear'>, 'kind' | 'texts' | 'soft'>
 type DataMember = Pick<MemberRecord, 'id' | 'instanceId'>
 
-export class Broadcast {
-  readonly #deps: BroadcastDeps
+export class ScatterGather {
+  readonly #deps: ScatterGatherDeps
   /** The ends of the latest rounds. A new round waits for the first of them. */
   readonly #roundEnds = Array.from({ length: ROUNDS_AT_ONCE_MAX }, () => Promise.resolve(true))
   #openRounds = 0
 
-  constructor(deps: BroadcastDeps) {
+  constructor(deps: ScatterGatherDeps) {
     this.#deps = deps
   }
 
@@ -130,7 +130,8 @@ export class Broadcast {
     const { topology } = this.#deps
     const isHere = (): boolean => topology.dataMembers().some(other => processOf(other) === processOf(member))
     const answer = await askMember(this.#deps, {
-      ...{ cache: definition, timeoutMs },
+      cache: definition,
+      timeoutMs,
       target: () => (isHere() ? member.id : null),
       requestTo: () => ({ type: 'clear', namespace: definition.namespace, ...target, stamp })
     })

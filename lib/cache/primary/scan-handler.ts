@@ -8,7 +8,7 @@ import { isInRange, rangeOf } from '../../base/codec/keys.ts'
 import { PARTITIONS } from '../../cluster/placement/hash.ts'
 import type { MessageOf } from '../../cluster/rpc/messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
-import type { Partitions } from '../../replication/partitions.ts'
+import type { Replicator } from '../../replication/replicator.ts'
 import type { Store } from '../../store/store.ts'
 import { notPrimary } from './read-handler.ts'
 
@@ -21,17 +21,17 @@ const RECORDS_PER_PAGE = 32_768
 /** The records of a member that does not answer are left out after this time. */
 export const SYNCING_MS_MAX = 1_500
 
-export interface KeyPagesDeps extends Pick<Context, 'meshClock' | 'server' | 'stats' | 'topology'> {
+export interface ScanHandlerDeps extends Pick<Context, 'meshClock' | 'server' | 'stats' | 'topology'> {
   readonly store: Store
-  readonly partitions: Pick<Partitions, 'isSyncing' | 'whenReady'>
+  readonly partitions: Pick<Replicator, 'isSyncing' | 'whenReady'>
 }
 
 type Reply = MessageOf<'page' | 'notPrimary'>
 
-export class KeyPages {
-  readonly #deps: KeyPagesDeps
+export class ScanHandler {
+  readonly #deps: ScanHandlerDeps
 
-  constructor(deps: KeyPagesDeps) {
+  constructor(deps: ScanHandlerDeps) {
     this.#deps = deps
     deps.server.handle('keys', (_, request, respond) => {
       this.#answer(request, respond)

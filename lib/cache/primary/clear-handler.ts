@@ -1,10 +1,10 @@
 /**
- * Clears a cache, a part of it, or some tags at this member (PROTOCOL T4). A clear has a stamp, so it may arrive twice.
+ * Clears a cache, a part of it, or some tags at this member (deletes.md T4). A clear has a stamp, so it may arrive twice.
  *
- *   clear      ─▶ a range tombstone: older records are dead, and a running load finds it when it completes (PROTOCOL F3)
+ *   clear      ─▶ a range tombstone: older records are dead, and a running load finds it when it completes (loads.md F3)
  *   soft clear ─▶ tell running loads ─▶ a soft delete for each key (`soft-clears.ts`) ─▶ reply after the last one
  *
- * The reply waits for the holders of near copies that this member has told of the clear (PROTOCOL N3).
+ * The reply waits for the holders of near copies that this member has told of the clear (near-cache.md N3).
  *
  * A clear also deletes the old values that have got a version above its tombstone meanwhile (`derived-values.ts`).
  *
@@ -20,7 +20,7 @@ import { ACKS_ALL } from '../../cluster/rpc/fields.ts'
 import type { MessageOf } from '../../cluster/rpc/messages.ts'
 import type { Respond } from '../../cluster/rpc/server.ts'
 import type { Context } from '../../cluster/topology/context.ts'
-import type { Partitions } from '../../replication/partitions.ts'
+import type { Replicator } from '../../replication/replicator.ts'
 import { ALL_CACHES, type RangeTombstone } from '../../store/range-tombstones.ts'
 import type { StoredRecord } from '../../store/record.ts'
 import { sendsValues } from '../../store/region-mode.ts'
@@ -28,13 +28,13 @@ import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import type { LoadBackoffs } from '../loading/back-off.ts'
 import type { Holders } from '../near-cache/holders.ts'
-import { SYNCING_MS_MAX } from './key-pages.ts'
 import type { Primary } from './primary.ts'
+import { SYNCING_MS_MAX } from './scan-handler.ts'
 import { SoftClears } from './soft-clears.ts'
 
-export interface ClearsDeps extends Pick<Context, 'clock' | 'meshClock' | 'server' | 'stats' | 'topology'> {
+export interface ClearHandlerDeps extends Pick<Context, 'clock' | 'meshClock' | 'server' | 'stats' | 'topology'> {
   readonly primary: Pick<Primary, 'removeInVersion' | 'loads' | 'derived'>
-  readonly partitions: Pick<Partitions, 'isSyncing' | 'whenReady' | 'confirm'>
+  readonly partitions: Pick<Replicator, 'isSyncing' | 'whenReady' | 'confirm'>
   readonly holders: Pick<Holders, 'unconfirmedIn' | 'afterConfirmed'>
   readonly loadBackoffs: Pick<LoadBackoffs, 'cleared'>
   readonly store: Pick<Store, 'addRangeTombstone' | 'namesIn' | 'countOf' | 'record' | 'lastPosition'>
@@ -49,13 +49,13 @@ interface Selection {
   readonly tags: readonly string[] | undefined
 }
 
-export class Clears {
+export class ClearHandler {
   /** A soft clear begins. The store does not get this tombstone, but it tells which values are old. */
   readonly softened = new Signal<RangeTombstone>()
-  readonly #deps: ClearsDeps
+  readonly #deps: ClearHandlerDeps
   readonly #softClears: SoftClears
 
-  constructor(deps: ClearsDeps) {
+  constructor(deps: ClearHandlerDeps) {
     this.#deps = deps
     this.#softClears = new SoftClears({ ...deps, soften: record => this.#remove(record, true) })
     deps.server.handle('clear', (_, clear, respond) => {
@@ -93,7 +93,7 @@ export class Clears {
     for (const { namespace, text } of tombstonesOf(clear, this.#deps)) this.#deps.loadBackoffs.cleared(namespace, text)
   }
 
-  /** A `touch` or an `add` may have overtaken the clear, and lifted an old value above its tombstone (PROTOCOL T4). */
+  /** A `touch` or an `add` may have overtaken the clear, and lifted an old value above its tombstone (deletes.md T4). */
   #removeDerived(clear: Clear): StoredRecord[] {
     const { primary, store, topology } = this.#deps
     const { hasKey, tags } = this.#selectionOf(clear)

@@ -1,5 +1,5 @@
 /**
- * The last changes of this member, when all data members have resigned (PROTOCOL P6).
+ * The last changes of this member, when all data members have resigned (replication.md P6).
  *
  * A primary stops sending when it resigns, because the next primary fetches the rest. Here there is none yet. But another
  * member may outlast this one, and hand its copies to a late successor. So these copies must not stay behind.
@@ -19,21 +19,21 @@ import type { SentTombstones } from './sent-tombstones.ts'
 import { bytesOfPart } from './state/entries.ts'
 import type { Epoch } from './state/history.ts'
 import type { Partition } from './state/partition.ts'
-import type { Takeovers } from './takeovers.ts'
+import type { TakeoverScheduler } from './takeover-scheduler.ts'
 
 const RETRY_MS = 20
 
-export interface LastChangesDeps extends Pick<Context, 'self' | 'clock' | 'meshClock' | 'client' | 'topology'> {
+export interface ShutdownFlushDeps extends Pick<Context, 'self' | 'clock' | 'meshClock' | 'client' | 'topology'> {
   readonly partitions: readonly Partition[]
-  readonly takeovers: Pick<Takeovers, 'heardEpoch' | 'nextEpoch'>
+  readonly takeovers: Pick<TakeoverScheduler, 'heardEpoch' | 'nextEpoch'>
   readonly sentTombstones: SentTombstones
 }
 
-export class LastChanges {
-  readonly #deps: LastChangesDeps
+export class ShutdownFlush {
+  readonly #deps: ShutdownFlushDeps
   readonly #peers = new Map<PeerId, 'sending' | 'sent'>()
 
-  constructor(deps: LastChangesDeps) {
+  constructor(deps: ShutdownFlushDeps) {
     this.#deps = deps
   }
 

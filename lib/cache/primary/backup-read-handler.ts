@@ -1,5 +1,5 @@
 /**
- * Answers reads from the copies that this member keeps as a backup (PROTOCOL Q2).
+ * Answers reads from the copies that this member keeps as a backup (requests.md Q2).
  *
  * A backup begins no refresh and stores no load, because the primary decides about that. If the primary cannot be
  * reached, a backup coordinates one load of a missing value for all callers: it runs its own loader, or grants the first
@@ -12,24 +12,24 @@ import type { PeerId } from '../../base/ports/transport.ts'
 import type { MessageOf } from '../../cluster/rpc/messages.ts'
 import type { Respond } from '../../cluster/rpc/server.ts'
 import type { Context } from '../../cluster/topology/context.ts'
-import type { Partitions } from '../../replication/partitions.ts'
+import type { Replicator } from '../../replication/replicator.ts'
 import { freshUntil } from '../../store/lifetime.ts'
 import type { Store } from '../../store/store.ts'
 import { isGoodEnough, storedReply } from '../loading/load-results.ts'
 import type { Primary } from './primary.ts'
 
-export interface BackupReadsDeps extends Pick<Context, 'meshClock' | 'server'> {
+export interface BackupReadHandlerDeps extends Pick<Context, 'meshClock' | 'server'> {
   readonly store: Store
   readonly primary: Primary
-  readonly partitions: Pick<Partitions, 'copiedUpTo' | 'isCopyUsable'>
+  readonly partitions: Pick<Replicator, 'copiedUpTo' | 'isCopyUsable'>
 }
 
 type BackupRead = MessageOf<'readBackup'>
 
-export class BackupReads {
-  readonly #deps: BackupReadsDeps
+export class BackupReadHandler {
+  readonly #deps: BackupReadHandlerDeps
 
-  constructor(deps: BackupReadsDeps) {
+  constructor(deps: BackupReadHandlerDeps) {
     this.#deps = deps
     deps.server.handle('readBackup', (peer, request, respond) => this.#read(peer, request, respond))
   }

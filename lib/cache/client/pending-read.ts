@@ -1,5 +1,5 @@
 /**
- * One read under way: who waits for it, which member is asked, and what happens if that goes wrong (PROTOCOL Q2).
+ * One read under way: who waits for it, which member is asked, and what happens if that goes wrong (requests.md Q2).
  *
  *   next ─┬─ the primary is healthy ─▶ ask it ─┬─ a value · absent · loaded                  ─▶ answer
  *         │                             ▲      ├─ lease: load here, and tell the primary     ─▶ answer
@@ -15,7 +15,7 @@
  * After 2.5 times `timeout`, there is no next step, and the read fails as unavailable. This time begins again after a
  * wait for a load.
  *
- * Meanwhile, a read with a loader waits about 150 ms for the mesh, and then loads here (`local-load.ts`).
+ * Meanwhile, a read with a loader waits about 150 ms for the mesh, and then loads here (`fallback-load.ts`).
  *
  * No member forwards a request, so no two members wait for each other. Writes are sent by `write.ts`, because they wait
  * longer and must not be made twice.
@@ -52,19 +52,19 @@ import {
   unavailable,
   unexpected
 } from './call-errors.ts'
-import { type Backups, Failover, type HedgeBudget } from './failover.ts'
-import type { Handout } from './handout.ts'
-import { LocalLoad } from './local-load.ts'
+import type { DecodePacer } from './decode-pacer.ts'
+import { type BackupClient, Failover, type HedgeBudget } from './failover.ts'
+import { FallbackLoad } from './fallback-load.ts'
 import {
   type Answer,
   answerOf,
   type FailedLoad,
   isRetained,
+  type MonotonicReads,
   mayAskBackups,
   type OpenRead,
   type ReadRequest,
   requestOf,
-  type SessionVersions,
   STORED,
   storedAnswer
 } from './read-request.ts'
@@ -83,21 +83,21 @@ const CHANGE_WAIT_MS_MAX = 500
  */
 const STAYING_MAX = 1_024
 
-export interface ReadDeps
+export interface PendingReadDeps
   extends Pick<
     Context,
     'clock' | 'meshClock' | 'client' | 'stats' | 'topology' | 'throttledLog' | 'timeoutMs' | 'tracing'
   > {
   readonly primary: Primary
   readonly leasedLoads: LeasedLoads
-  readonly backups: Backups
-  readonly sessionVersions: SessionVersions
+  readonly backups: BackupClient
+  readonly monotonicReads: MonotonicReads
   readonly budget: HedgeBudget
   readonly near: Pick<NearCaches, 'granted' | 'of'>
-  readonly handout: Handout
-  readonly localLoads: Deadlines<LocalLoad>
+  readonly handout: DecodePacer
+  readonly localLoads: Deadlines<FallbackLoad>
   /** Reads that `softTimeout` has answered, and whose calls stay open for a lease. */
-  readonly staying: Set<Read>
+  readonly staying: Set<PendingRead>
 }
 
 /** A caller that waits for a read. Each one keeps its own deadline and signal. */
@@ -109,7 +109,7 @@ export interface Caller {
   isWaiting: boolean
 }
 
-export class Read implements OpenRead {
+export class PendingRead implements OpenRead {
   readonly request: ReadRequest
   readonly partition: number
   readonly callers: Caller[] = []
@@ -119,8 +119,8 @@ export class Read implements OpenRead {
   isOver = false
   /** This member wants a near copy of the value. */
   keepsCopy = false
-  readonly #deps: ReadDeps
-  readonly #onOver: (read: Read) => void
+  readonly #deps: PendingReadDeps
+  readonly #onOver: (read: PendingRead) => void
 
   #beganMs = 0
   #untilMs = 0
@@ -132,8 +132,8 @@ export class Read implements OpenRead {
   #overloadedAt: PeerId | undefined
   /** The way through the backups. Undefined until the first of them is needed. */
   #failover: Failover | undefined
-  /** The load that this process may run if the mesh does not answer (PROTOCOL Q4). */
-  #localLoad: LocalLoad | undefined
+  /** The load that this process may run if the mesh does not answer (requests.md Q4). */
+  #localLoad: FallbackLoad | undefined
   #cancelSoftTimeout: Cancel | undefined
   /** This member loads the value, or waits for the load as the primary. */
   #isLoadingHere = false
@@ -143,7 +143,7 @@ export class Read implements OpenRead {
   /** Cancels the wait at this member, or the hedge of the call. */
   #onWithdraw: Cancel | undefined
 
-  constructor(request: ReadRequest, partition: number, deps: ReadDeps, onOver: (read: Read) => void) {
+  constructor(request: ReadRequest, partition: number, deps: PendingReadDeps, onOver: (read: PendingRead) => void) {
     this.request = request
     this.partition = partition
     this.#deps = deps
@@ -156,7 +156,7 @@ export class Read implements OpenRead {
     this.#untilMs = this.#beganMs + this.#deps.timeoutMs * TIMEOUT_FACTOR
     if (definition.backups > 0) this.#deps.budget.earn()
     if (mode !== 'stored') {
-      this.#localLoad = LocalLoad.for(this, this.#deps)
+      this.#localLoad = FallbackLoad.for(this, this.#deps)
       if (definition.softTimeoutMs < Number.POSITIVE_INFINITY) this.#limitLoad()
     }
     if (this.request.isLocal === true) this.#meshFailed(unavailable(definition))
@@ -164,7 +164,7 @@ export class Read implements OpenRead {
   }
 
   /**
-   * Once the request is sent, later callers need one of their own (PROTOCOL Q5). A request to this member itself is sent at
+   * Once the request is sent, later callers need one of their own (requests.md Q5). A request to this member itself is sent at
    * once. An old read takes no callers either, because they would share its deadline.
    */
   get takesCallers(): boolean {
@@ -205,7 +205,7 @@ export class Read implements OpenRead {
 
   inCallersContext<T>(work: (value: T) => void): (value: T) => void {
     const { mode } = this.request
-    return mode === 'lease' || (mode === 'load' && this.#deps.tracing.load.isHeard) ? inThisContext(work) : work
+    return mode === 'lease' || (mode === 'load' && this.#deps.tracing.load.hasSubscribers) ? inThisContext(work) : work
   }
 
   // ── the next step ──
@@ -418,7 +418,7 @@ export class Read implements OpenRead {
   }
 
   #noteSeen(stamp: number): void {
-    this.#deps.sessionVersions.seen(this.partition, this.request.definition.backups, stamp)
+    this.#deps.monotonicReads.seen(this.partition, this.request.definition.backups, stamp)
   }
 
   #keepCopy(primary: PeerId, readLease: ReadLeaseGrant | undefined, value: FetchedValue): void {
@@ -498,7 +498,7 @@ export class Read implements OpenRead {
     this.#stayForLease()
   }
 
-  /** A primary grants its lease late if it is slow, or if it asks other regions first (PROTOCOL F5). */
+  /** A primary grants its lease late if it is slow, or if it asks other regions first (loads.md F5). */
   #stayForLease(): void {
     const { clock, staying } = this.#deps
     const mayBeLate = this.#call?.waits === 0 || asksFirst(this.request.definition.regions)
@@ -513,7 +513,7 @@ export class Read implements OpenRead {
   /** The value that is stored now, even a stale one. This is a read of its own, because the primary may be lost. */
   #storedNow(): Promise<Answer | undefined> {
     const where = this.#isMeshStillDown() ? ({ isLocal: true } as const) : undefined
-    const read = new Read({ ...this.request, ...STORED, ...where }, this.partition, this.#deps, () => {})
+    const read = new PendingRead({ ...this.request, ...STORED, ...where }, this.partition, this.#deps, () => {})
     return new Promise(resolve => {
       // Without a stored value, the callers get the result of the load, even if it is a failure.
       read.callers.push({ resolve, reject: () => resolve(undefined), clearLimits: undefined, isWaiting: true })

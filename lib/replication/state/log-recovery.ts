@@ -1,5 +1,5 @@
 /**
- * The logs of the other members, as a new primary sees them (PROTOCOL P3).
+ * The logs of the other members, as a new primary sees them (replication.md P3).
  *
  * A member that has told the state of its log serves no older epoch any more. So its log cannot change except by the new
  * primary. That one makes one log of all of them:
@@ -12,8 +12,8 @@ import type { PeerId } from '../../base/ports/transport.ts'
 import {
   EMPTY_LOG,
   type Entry,
-  type Lack,
   type Log,
+  type LogGap,
   type LogPage,
   type LogState,
   type LostRecord,
@@ -21,10 +21,9 @@ import {
   NOTHING_PURGED,
   type PurgeMark
 } from './entries.ts'
-import type { Followers, Other, Primary } from './followers.ts'
+import type { Followers, Primary, ReplicaProgress } from './followers.ts'
 import {
   begunApart,
-  type Course,
   type Epoch,
   forkOf,
   hasFollowed,
@@ -32,12 +31,13 @@ import {
   isBefore,
   isSameEpoch,
   knownUpTo,
+  type LogLineage,
   lackedAtFork,
   lastEpoch,
   NO_EPOCH,
   reached
 } from './history.ts'
-import type { OwnLog } from './own-log.ts'
+import type { LocalLog } from './local-log.ts'
 import { joined, purgedSince } from './purge-marks.ts'
 
 /** The parts of `Partition` that this file uses. An import of that class would be a cycle. */
@@ -50,9 +50,9 @@ export interface NewPrimary extends Primary {
   notePurged(purged: PurgeMark, from?: LogState): void
 }
 
-export interface OtherLogsDeps<P> {
+export interface LogRecoveryDeps<P> {
   readonly log: Log
-  fetch(partition: P, peer: PeerId, lack: Lack): void
+  fetch(partition: P, peer: PeerId, lack: LogGap): void
 }
 
 /** The purges are left out, because they may change during a merge. */
@@ -76,17 +76,17 @@ const NO_LEFTOVER: Leftover = {
   lacked: 0
 }
 
-export class OtherLogs<P extends NewPrimary> {
+export class LogRecovery<P extends NewPrimary> {
   /** The last epoch of another member that this one has heard of. It is forgotten if it is no reason to drop values. */
   #lastForeign = NO_EPOCH
   /** The last epoch before the own one. */
   #epochBefore = NO_EPOCH
   readonly #primary: P
-  readonly #own: OwnLog
+  readonly #own: LocalLog
   readonly #followers: Followers<Primary>
-  readonly #deps: OtherLogsDeps<P>
+  readonly #deps: LogRecoveryDeps<P>
 
-  constructor(primary: P, deps: OtherLogsDeps<P>) {
+  constructor(primary: P, deps: LogRecoveryDeps<P>) {
     this.#primary = primary
     this.#own = primary.log
     this.#followers = primary.followers
@@ -150,7 +150,7 @@ export class OtherLogs<P extends NewPrimary> {
   }
 
   /** Takes over the other log in one turn. If its member is lost before the last page, nothing has changed here. */
-  #copied(other: Other, digests: readonly number[] | undefined): void {
+  #copied(other: ReplicaProgress, digests: readonly number[] | undefined): void {
     const { since, copied } = other
     const state = other.state as LogState
     const before = this.#own.state()
@@ -204,7 +204,7 @@ export class OtherLogs<P extends NewPrimary> {
   // ── the logs to merge ──
 
   /** Fetches what the other log has and this one lacks. */
-  #bringIn(other: Other): void {
+  #bringIn(other: ReplicaProgress): void {
     const state = other.state as LogState
     if (state === EMPTY_LOG) return this.#followers.giveRole(other)
     const own = this.#own
@@ -223,10 +223,10 @@ export class OtherLogs<P extends NewPrimary> {
     return isSameEpoch(lastEpoch(history), this.#epochBefore)
   }
 
-  #merge({ known: since, state, beforeDrop }: Other, entries: readonly Entry[]): void {
+  #merge({ known: since, state, beforeDrop }: ReplicaProgress, entries: readonly Entry[]): void {
     // A later purge may be one of these keys.
     const held = beforeDrop?.purged === this.#own.purged.last ? beforeDrop.held : undefined
-    // A later primary may have changed an older record without backups (PROTOCOL P6).
+    // A later primary may have changed an older record without backups (replication.md P6).
     const isLast = this.#isFromLastPrimary(state as LogState)
     const current = isLast ? entries : entries.filter(({ position, record }) => position > since || record.backups > 0)
     this.#mergeAll(current, { since, held, ...apart(this.#own, state as LogState) }, state)
@@ -249,7 +249,7 @@ export class OtherLogs<P extends NewPrimary> {
   }
 
   /** The other side has dropped records since the fork. They must not live on here. */
-  #merged(other: Other, digests: readonly number[] | undefined): void {
+  #merged(other: ReplicaProgress, digests: readonly number[] | undefined): void {
     const state = other.state as LogState
     if (this.#isFromLastPrimary(state)) this.#own.filledFrom(state.depth)
     this.#own.raiseStamp(state.stamp)
@@ -264,7 +264,11 @@ export class OtherLogs<P extends NewPrimary> {
   }
 
   /** Drops the records that the other log should have, and may have lost. */
-  #dropMissing({ id, since, state }: Other, digests: readonly number[], purged: PurgeMark): readonly LostRecord[] {
+  #dropMissing(
+    { id, since, state }: ReplicaProgress,
+    digests: readonly number[],
+    purged: PurgeMark
+  ): readonly LostRecord[] {
     const depth = changesFrom(id, state as LogState)
     return this.#deps.log.dropOthers(this.#primary.number, { digests, fork: since, depth, purged })
   }
@@ -275,7 +279,7 @@ export class OtherLogs<P extends NewPrimary> {
  * then the one with the latest epoch: with an older epoch, the records without backups would be dropped. Undefined if no
  * log is better than the own one.
  */
-function bestOf(own: LogState, others: readonly Other[]): Other | undefined {
+function bestOf(own: LogState, others: readonly ReplicaProgress[]): ReplicaProgress | undefined {
   const states = [own, ...others.map(({ state }) => state as LogState)]
   const sharedBy = (log: LogState): number =>
     states.reduce((sum, other) => sum + (other === log ? 0 : forkOf(log, other)), 0)
@@ -285,7 +289,7 @@ function bestOf(own: LogState, others: readonly Other[]): Other | undefined {
     log.upTo,
     lastEpoch(log.history).stamp
   ]
-  let [base, best]: [Other | undefined, number[]] = [undefined, ranking(own)]
+  let [base, best]: [ReplicaProgress | undefined, number[]] = [undefined, ranking(own)]
   for (const other of others) {
     const state = other.state as LogState
     const ranked = ranking(state)
@@ -316,6 +320,6 @@ function changesFrom(id: PeerId, { history, depth }: LogState): number {
 }
 
 /** Since when each side has written without the other, if their logs share nothing. */
-function apart(own: Course, other: Course): Pick<MergeTerms, 'sinceStamp' | 'ownSinceStamp'> {
+function apart(own: LogLineage, other: LogLineage): Pick<MergeTerms, 'sinceStamp' | 'ownSinceStamp'> {
   return { sinceStamp: begunApart(own, other), ownSinceStamp: begunApart(other, own) }
 }

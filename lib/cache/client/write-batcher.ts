@@ -22,7 +22,7 @@ const SAME_DEADLINE_MS = 5
 export type ChangeEnd = ChangeAnswer | MessageOf<'internalError'> | CallFailed
 type OnEnd = (result: ChangeEnd) => void
 
-export type ChangeRequestsDeps = Pick<Context, 'clock' | 'client' | 'timeoutMs' | 'tracing'>
+export type WriteBatcherDeps = Pick<Context, 'clock' | 'client' | 'timeoutMs' | 'tracing'>
 
 export interface SendTerms {
   /** The monotonic time at which the caller gives up. */
@@ -43,13 +43,13 @@ interface OpenRequest {
   bytes: number
 }
 
-export class ChangeRequests {
-  readonly #deps: ChangeRequestsDeps
+export class WriteBatcher {
+  readonly #deps: WriteBatcherDeps
   readonly #windows: WriteWindows
   /** The requests of this turn. */
   readonly #open = new Map<PeerId, OpenRequest>()
 
-  constructor(deps: ChangeRequestsDeps, windows: WriteWindows) {
+  constructor(deps: WriteBatcherDeps, windows: WriteWindows) {
     this.#deps = deps
     this.#windows = windows
     // A read must not pass a write that has begun, even if nobody has awaited the write.
@@ -70,7 +70,7 @@ export class ChangeRequests {
     request.bytes += bytes
     const isFull = request.bytes >= REQUEST_BYTES_MAX || request.changes.length === CHANGES_MAX
     // A request has one trace. Only write-behind needs it at the primary, for its call of `writer`.
-    if (isFull || (isBehind(change) && this.#deps.tracing.call.isHeard)) this.#send(request)
+    if (isFull || (isBehind(change) && this.#deps.tracing.call.hasSubscribers)) this.#send(request)
   }
 
   #requestFor(peer: PeerId, bytes: number, endMs: number): OpenRequest {

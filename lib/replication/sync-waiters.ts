@@ -10,7 +10,7 @@ interface Wait {
   readonly end: (isReady: boolean) => void
 }
 
-export class Syncing {
+export class SyncWaiters {
   readonly partitions = new Set<Partition>()
   readonly #deps: Pick<Context, 'clock' | 'topology'>
   readonly #waits = new Map<Partition, Set<Wait>>()

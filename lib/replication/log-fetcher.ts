@@ -16,8 +16,8 @@ import { entryBytes } from '../store/record.ts'
 import type { DedupTable } from './dedup-table.ts'
 import type { RateLimiter } from './rate-limiter.ts'
 import type { SentTombstones } from './sent-tombstones.ts'
-import { EMPTY_LOG, type Lack, withPartition } from './state/entries.ts'
-import type { Other } from './state/followers.ts'
+import { EMPTY_LOG, type LogGap, withPartition } from './state/entries.ts'
+import type { ReplicaProgress } from './state/followers.ts'
 import type { Partition } from './state/partition.ts'
 
 const RETRY_MS = 20
@@ -30,7 +30,7 @@ const FETCHES_MAX = 8
 /** A new link gets one question for each epoch. Beyond these bytes, the others wait until the first has carried the tombstones. */
 const REPEATED_BYTES_MAX = 16 * 1024
 
-export interface InquiriesDeps extends Pick<Context, 'clock' | 'client' | 'stats' | 'topology'> {
+export interface LogFetcherDeps extends Pick<Context, 'clock' | 'client' | 'stats' | 'topology'> {
   readonly pace: RateLimiter
   readonly sentTombstones: SentTombstones
   readonly dedupTable: Pick<DedupTable, 'close'>
@@ -46,13 +46,13 @@ export interface InquiriesDeps extends Pick<Context, 'clock' | 'client' | 'stats
 interface Fetch {
   readonly partition: Partition
   readonly peer: PeerId
-  readonly lack: Lack
+  readonly lack: LogGap
   readonly stamp: number
   from: number
 }
 
-export class Inquiries {
-  readonly #deps: InquiriesDeps
+export class LogFetcher {
+  readonly #deps: LogFetcherDeps
   /** By member and epoch: the partitions to ask about at the end of this turn. */
   readonly #toAsk = new Map<PeerId, Map<number, Set<Partition>>>()
   /** The next pause for each member that has refused a question. */
@@ -63,7 +63,7 @@ export class Inquiries {
    * After a lost link, a log is fetched from its start again, while the earlier fetch may still wait for its turn. That one
    * must not go on: its last page would complete a copy that lacks the first ones.
    */
-  readonly #latest = new WeakMap<Other, Fetch>()
+  readonly #latest = new WeakMap<ReplicaProgress, Fetch>()
   #waiting: Fetch[] = []
   #running = 0
   #isStopped = false
@@ -71,7 +71,7 @@ export class Inquiries {
   #cancelWait: Cancel = () => {}
   #moved = { partitions: 0, records: 0, bytes: 0 }
 
-  constructor(deps: InquiriesDeps) {
+  constructor(deps: LogFetcherDeps) {
     this.#deps = deps
   }
 
@@ -163,10 +163,10 @@ export class Inquiries {
     }
   }
 
-  fetch(partition: Partition, peer: PeerId, lack: Lack): void {
+  fetch(partition: Partition, peer: PeerId, lack: LogGap): void {
     this.#moved.partitions++
     const fetch = { partition, peer, lack, stamp: partition.promised.stamp, from: 0 }
-    this.#latest.set(partition.followers.find(peer) as Other, fetch)
+    this.#latest.set(partition.followers.find(peer) as ReplicaProgress, fetch)
     this.#enqueue(fetch)
   }
 

@@ -11,15 +11,15 @@ import { mayBePurged } from './purge-marks.ts'
  * - `keep`: the own record stays. `renew`: the same, and followers must get it again.
  * - `both`: both sides have changed the key.
  */
-export type Verdict = 'take' | 'keep' | 'renew' | 'both'
+export type MergeDecision = 'take' | 'keep' | 'renew' | 'both'
 
 /** `isHeld`: the key is among `terms.held`. */
-export function verdictOf(
+export function decideMerge(
   own: Omit<Entry, 'writes'> | undefined,
   other: Entry,
   terms: MergeTerms,
   isHeld = false
-): Verdict {
+): MergeDecision {
   const { since, purged } = terms
   const { stamp, kind, expiresAtMs } = other.record
   if (own === undefined) return !isHeld && mayBePurged(purged, other.record) ? 'keep' : 'take'

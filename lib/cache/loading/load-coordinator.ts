@@ -7,7 +7,7 @@
  *        └─ the last load has just failed ─▶ a stale value, an error, or a second attempt in another process
  *   a read finds a stale value ─▶ it gets that value, and a load runs in the background
  *
- * A load that runs here goes on while a caller waits for it. Refreshes and leased loads go on without callers (PROTOCOL
+ * A load that runs here goes on while a caller waits for it. Refreshes and leased loads go on without callers (loads.md
  * F5).
  *
  * `load-results.ts` stores the result and answers the waiters.
@@ -47,22 +47,25 @@ interface LocalLoadRequest {
   readonly seenStamp: number
 }
 
-export interface LoadsDeps
+export interface LoadCoordinatorDeps
   extends LoadResultsDeps,
     Pick<Context, 'instanceId' | 'server' | 'links' | 'outbox' | 'catalog'> {
   readonly origin: Origin
   readonly holders: Pick<Holders, 'unconfirmedOf' | 'afterConfirmed'>
 }
 
-export class Loads {
+export class LoadCoordinator {
   /** Says whether callers wait at the primary for the load that this member runs under this lease. */
   readonly leaseAwaited = new Signal<MessageOf<'leaseAwaited'>>()
-  readonly #deps: LoadsDeps
+  readonly #deps: LoadCoordinatorDeps
   readonly #results: LoadResults
   /** Begins a new read of a key. */
   readonly #read: (peer: PeerId, request: LoadRequest, respond: Respond) => Cancel | undefined
 
-  constructor(deps: LoadsDeps, read: (peer: PeerId, request: LoadRequest, respond: Respond) => Cancel | undefined) {
+  constructor(
+    deps: LoadCoordinatorDeps,
+    read: (peer: PeerId, request: LoadRequest, respond: Respond) => Cancel | undefined
+  ) {
     this.#deps = deps
     this.#results = new LoadResults(deps, (load, waiter) => this.#readAgain(load, waiter))
     this.#read = read
@@ -122,7 +125,7 @@ export class Loads {
     return reply => (reply.type === 'loaded' ? this.#afterHolders(request, () => respond(reply)) : respond(reply))
   }
 
-  /** `refresh` replaces a value, so it waits for the near copies like a write (PROTOCOL N3). */
+  /** `refresh` replaces a value, so it waits for the near copies like a write (near-cache.md N3). */
   #afterHolders({ namespace, key }: Pick<LoadRequest, 'namespace' | 'key'>, onEnd: () => void): void {
     const { holders } = this.#deps
     holders.afterConfirmed(holders.unconfirmedOf(namespace, key), onEnd)
@@ -161,13 +164,13 @@ export class Loads {
   }
 
   /**
-   * Loads a key for callers that cannot reach its primary (PROTOCOL Q2, Q4). They share one load, and the result is not
+   * Loads a key for callers that cannot reach its primary (requests.md Q2, Q4). They share one load, and the result is not
    * stored.
    */
   loadLocally(peer: PeerId, request: LocalLoadRequest, respond: Respond): Cancel | undefined {
     const { singleFlight, clock } = this.#deps
     const { namespace, key, run, seenStamp } = request
-    // A copy here may be older than `seenStamp`. So it never replaces a failure, and the reader asks again (PROTOCOL F6).
+    // A copy here may be older than `seenStamp`. So it never replaces a failure, and the reader asks again (loads.md F6).
     const freshness = request.freshness === 'refresh' ? 'refresh' : 'fresh'
     const localResult = this.localResult(namespace, key, seenStamp)
     if (localResult !== undefined && freshness !== 'refresh') {
@@ -202,7 +205,7 @@ export class Loads {
     return this.#results.localResult(namespace, key, seenStamp)
   }
 
-  /** A write-behind may be tried for minutes. A read waits for it no longer than a load waits at the gate (PROTOCOL F8). */
+  /** A write-behind may be tried for minutes. A read waits for it no longer than a load waits at the gate (loads.md F8). */
   limitWaitForWriter(request: LoadRequest, onLate: Respond): Cancel {
     const { versions, clock } = this.#deps
     const waitMs = versions.loadTimeoutMs(request.namespace)
@@ -263,7 +266,7 @@ export class Loads {
   /** Finds a worker for the load: a source outside of the mesh, this member, or the oldest waiter. */
   #findWorker(load: PendingLoad): void {
     const { self, catalog, singleFlight } = this.#deps
-    // A load without the primary has not waited for queued writes, so it may have the old row (PROTOCOL F4).
+    // A load without the primary has not waited for queued writes, so it may have the old row (loads.md F4).
     const mayUseLocal = catalog.definition(load.namespace)?.writeBehind === undefined
     if (mayUseLocal && (this.#results.finishWithLocalResult(load) || this.#joinLocal(load))) return
     if (this.#askOutside(load)) return
@@ -276,7 +279,7 @@ export class Loads {
     else this.#leaseTo(load, waiter)
   }
 
-  /** A source outside of the mesh may have the value, or a newer row than the origin (PROTOCOL R6). */
+  /** A source outside of the mesh may have the value, or a newer row than the origin (regions.md R6). */
   #askOutside(load: PendingLoad): boolean {
     const { loadRules, singleFlight, meshClock, topology } = this.#deps
     if (!load.isOpen || load.hasAskedOutside || load.reason === 'stale') return false
@@ -299,7 +302,7 @@ export class Loads {
 
   /**
    * Waits for a load that this member began before it was primary, for callers that could not reach one. After that,
-   * `finishWithLocalResult` finds its result (PROTOCOL F4).
+   * `finishWithLocalResult` finds its result (loads.md F4).
    */
   #joinLocal(load: PendingLoad): boolean {
     const { singleFlight, meshClock, self } = this.#deps
@@ -354,7 +357,7 @@ export class Loads {
     if ([...load.waiters].some(({ freshness }) => freshness !== 'warm')) load.setAwaited(true)
   }
 
-  /** The lease ends with its load, with the link of its holder, or when the load must be over (PROTOCOL F2). */
+  /** The lease ends with its load, with the link of its holder, or when the load must be over (loads.md F2). */
   #grant(load: PendingLoad, holder: PeerId): MessageOf<'lease'> {
     const { singleFlight, meshClock, clock, versions, instanceId } = this.#deps
     const { reason, namespace, key } = load
@@ -409,7 +412,7 @@ export class Loads {
     else waiter.withdraw = this.#read(peer, { type: 'read', namespace, key, mode, freshness }, respond) ?? doNothing
   }
 
-  /** With its last waiter, a load that runs here ends too, unless it is still of use (PROTOCOL F5). */
+  /** With its last waiter, a load that runs here ends too, unless it is still of use (loads.md F5). */
   #removeWaiter(load: PendingLoad, waiter: Waiter): void {
     const { singleFlight, stats, clock } = this.#deps
     load.waiters.delete(waiter)

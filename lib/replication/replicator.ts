@@ -8,8 +8,8 @@
  *   the store ────▶ Removals ─────┘               ├─▶ Syncing          calls that wait for the records of others
  *                                                 └─▶ StoreLog         records and write ids, by position
  *
- * `state/partition.ts` has the state machine, and decides everything. `Reminders` tells others what no change would tell.
- * `LastChanges` brings the copies of others up to date if all members leave.
+ * `state/partition.ts` has the state machine, and decides everything. `PeriodicNotices` tells others what no change would tell.
+ * `ShutdownFlush` brings the copies of others up to date if all members leave.
  */
 import { waitUntil } from '../base/async.ts'
 import type { LeaveResult, Rebalanced } from '../base/observe/stats.ts'
@@ -21,30 +21,30 @@ import type { Context } from '../cluster/topology/context.ts'
 import type { PartitionChange } from '../cluster/topology/partition-map.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
+import { BackupPressure } from './backup-pressure.ts'
 import { answerBackupWaits } from './backup-waits.ts'
 import type { DedupTable } from './dedup-table.ts'
 import { FollowerStreams } from './follower-streams.ts'
-import { FullBackups } from './full-backups.ts'
-import { Inquiries } from './inquiries.ts'
-import { LastChanges } from './last-changes.ts'
 import { StoreLog } from './log.ts'
-import { PeerRequests } from './peer-requests.ts'
-import { PlannedChanges, risersIn } from './planned-changes.ts'
+import { LogFetcher } from './log-fetcher.ts'
+import { PeriodicNotices } from './periodic-notices.ts'
+import { PurgeTracker } from './purge-tracker.ts'
 import { RateLimiter } from './rate-limiter.ts'
-import { Reminders } from './reminders.ts'
-import { Removals } from './removals.ts'
+import { Rebalancer, risersIn } from './rebalancer.ts'
+import { ReplicaHandler } from './replica-handler.ts'
 import { SentTombstones } from './sent-tombstones.ts'
+import { ShutdownFlush } from './shutdown-flush.ts'
 import type { LogState } from './state/entries.ts'
 import { type History, lastEpoch } from './state/history.ts'
 import { Partition, type PartitionDeps } from './state/partition.ts'
-import { type Readiness, Syncing } from './syncing.ts'
-import { Takeovers } from './takeovers.ts'
+import { type Readiness, SyncWaiters } from './sync-waiters.ts'
+import { TakeoverScheduler } from './takeover-scheduler.ts'
 import { type OnEnd, type WaitingWrite, WriteAcks } from './write-acks.ts'
 
 const TICK_MS = 1_000
 const TICK_MS_LEAVING = 50
 
-export interface PartitionsDeps
+export interface ReplicatorDeps
   extends Pick<
     Context,
     | 'self'
@@ -67,7 +67,7 @@ export interface PartitionsDeps
   readonly allowsWeight: () => boolean
 }
 
-export class Partitions {
+export class Replicator {
   /** A record of another member was taken in. */
   readonly merged = new Signal<StoredRecord>()
   /** A write has lost in a merge. `isApart`: both sides of a split have written the key. It may be told several times. */
@@ -79,37 +79,37 @@ export class Partitions {
   readonly logGrown = new Signal<StoredRecord>()
   /** Records behind this position have left the log. It may grow again, and then does not show that. */
   readonly cut = new Signal<{ readonly partition: number; readonly position: number }>()
-  readonly removals: Removals
+  readonly removals: PurgeTracker
   /** A member that reads its files holds these requests back. */
-  readonly requests: Pick<PeerRequests, 'hold' | 'release'>
-  readonly #deps: PartitionsDeps
+  readonly requests: Pick<ReplicaHandler, 'hold' | 'release'>
+  readonly #deps: ReplicatorDeps
   readonly #partitions: Partition[]
   /** The partitions that this member is primary of, or takes over. */
   readonly #own = new Set<Partition>()
-  readonly #syncing: Syncing
+  readonly #syncing: SyncWaiters
   readonly #streams: FollowerStreams
-  readonly #reminders: Reminders
-  readonly #takeovers: Takeovers
-  readonly #inquiries: Inquiries
-  readonly #lastChanges: LastChanges
-  readonly #planned: PlannedChanges
+  readonly #reminders: PeriodicNotices
+  readonly #takeovers: TakeoverScheduler
+  readonly #inquiries: LogFetcher
+  readonly #lastChanges: ShutdownFlush
+  readonly #planned: Rebalancer
   readonly #acks: WriteAcks
   readonly #log: StoreLog
   readonly #sentTombstones: SentTombstones
   #cancelTick: Cancel = () => {}
   #startedMs = 0
 
-  constructor(deps: PartitionsDeps) {
+  constructor(deps: ReplicatorDeps) {
     this.#deps = deps
     const { clock, store, topology, links } = deps
     this.#sentTombstones = new SentTombstones(deps)
     const partitionAt = (number: number): Partition => this.#at(number)
-    this.#syncing = new Syncing(deps)
-    this.#takeovers = new Takeovers({ ...deps, partitionAt, syncing: this.#syncing.partitions })
+    this.#syncing = new SyncWaiters(deps)
+    this.#takeovers = new TakeoverScheduler({ ...deps, partitionAt, syncing: this.#syncing.partitions })
     this.#acks = new WriteAcks(deps)
-    this.#planned = new PlannedChanges({ ...deps, partitionAt })
+    this.#planned = new Rebalancer({ ...deps, partitionAt })
     const pace = new RateLimiter(clock, deps.bytesPerSecond)
-    const fullBackups = new FullBackups(deps)
+    const fullBackups = new BackupPressure(deps)
     const shared = {
       ...deps,
       pace,
@@ -119,9 +119,13 @@ export class Partitions {
       partitionAt
     }
     this.#streams = new FollowerStreams({ ...shared, acks: this.#acks })
-    this.#reminders = new Reminders({ ...shared, streams: this.#streams })
-    this.removals = new Removals({ ...shared, reminders: this.#reminders, onChanged: record => this.changed(record) })
-    this.#inquiries = new Inquiries({
+    this.#reminders = new PeriodicNotices({ ...shared, streams: this.#streams })
+    this.removals = new PurgeTracker({
+      ...shared,
+      reminders: this.#reminders,
+      onChanged: record => this.changed(record)
+    })
+    this.#inquiries = new LogFetcher({
       ...shared,
       hasCallers: partition => this.#syncing.hasCallers(partition),
       onContested: (partition, peer) => this.#takeovers.contested(partition, peer),
@@ -150,14 +154,14 @@ export class Partitions {
       confirmed: partition => this.#acks.progressed(partition)
     }
     this.#partitions = Array.from({ length: PARTITIONS }, (_, number) => new Partition(number, partitionDeps))
-    this.#lastChanges = new LastChanges({ ...shared, partitions: this.#partitions })
+    this.#lastChanges = new ShutdownFlush({ ...shared, partitions: this.#partitions })
     links.listen(['surplus'], (peer, { partitions }) => {
       for (const number of partitions) if (number < PARTITIONS) this.#at(number).followers.heldBy(peer)
     })
     links.listen(['capacityFreed'], (peer, { partitions }) => {
       for (const number of partitions) if (number < PARTITIONS) this.#at(number).followers.capacityFreed(peer)
     })
-    this.requests = new PeerRequests(shared)
+    this.requests = new ReplicaHandler(shared)
     answerBackupWaits({ ...deps, partitionAt })
   }
 
@@ -364,7 +368,7 @@ export class Partitions {
   }
 
   /**
-   * Other members have declared this one dead, and have taken over its partitions (PROTOCOL M7). So it takes them over
+   * Other members have declared this one dead, and have taken over its partitions (membership.md M7). So it takes them over
    * again. After a stall, its copies may be old too.
    */
   declaredDead(hasStalled: boolean): void {
@@ -448,12 +452,12 @@ export class Partitions {
     this.#cancelTick()
     this.#tick()
     // The next primaries must hear that this member has changed nothing that they lack.
-    // They also need the purges of its logs without records (PROTOCOL P7).
+    // They also need the purges of its logs without records (replication.md P7).
     const isAwaited = (): boolean =>
       this.#partitions.some(({ promised, isUnread, log }) => promised.member === self || (isUnread && !log.isEmpty))
     // A newcomer may be about to take all partitions, and members behind a split may come back.
     const isAlone = (): boolean => topology.isDeserted() && topology.hasSuccessor() && !topology.losses.isAnyCutOff()
-    // A successor that lacks these records would serve the old values in its files (PROTOCOL P6).
+    // A successor that lacks these records would serve the old values in its files (replication.md P6).
     const isLate = (): boolean =>
       clock.monotonic() >= untilMs && !topology.nextTable().ids.some(id => topology.isReachable(id))
     const isDone = (): boolean => ((store.size === 0 && !isAwaited()) || isAlone()) && this.#lastChanges.areSent

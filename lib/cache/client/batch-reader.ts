@@ -5,7 +5,7 @@
  * value. The same holds if its primary cannot be reached. So all promises of a single read hold for many keys too, and
  * each load is shared with other callers. An overloaded member is asked for the remaining keys after a pause. It gets
  * no single reads, because a thousand of them would not help it. A call with a loader turns to them when its time is
- * over (PROTOCOL Q4).
+ * over (requests.md Q4).
  *
  * If a call with a loader lacks only a few keys, it skips these requests. A missing key then takes one round trip
  * instead of two.
@@ -27,12 +27,19 @@ import type { Context } from '../../cluster/topology/context.ts'
 import type { NearEntry } from '../near-cache/near-cache.ts'
 import type { NearCaches } from '../near-cache/near-caches.ts'
 import type { Primary } from '../primary/primary.ts'
+import { BatchLoadLimiter } from './batch-load-limiter.ts'
 import { type Names, notInTime, OVERLOADED_PAUSE_MS, overloaded, unexpected } from './call-errors.ts'
-import { LoadShares } from './load-shares.ts'
-import type { LongCalls } from './long-calls.ts'
-import { TIMEOUT_FACTOR } from './read.ts'
-import type { ReadOptions, ReadRequest, SessionVersions, Stored } from './read-request.ts'
-import { type CacheReads, decodeAnswer, type From, type Reads, timedOut, type WaitLimits } from './reads.ts'
+import type { CallTracker } from './call-tracker.ts'
+import { TIMEOUT_FACTOR } from './pending-read.ts'
+import {
+  decodeAnswer,
+  type From,
+  type NearFirstReader,
+  type ReadCoalescer,
+  timedOut,
+  type WaitLimits
+} from './read-coalescer.ts'
+import type { MonotonicReads, ReadOptions, ReadRequest, Stored } from './read-request.ts'
 
 /** Single reads under way at the same time. A member accepts many more, so there is capacity for other callers. */
 const SINGLE_READS_MAX = 4_096
@@ -46,12 +53,12 @@ const FEW_KEYS_MAX = LARGE_READS_MAX
 /** An item of a few bytes may become an object of some hundred. */
 const ITEM_BYTES = 32
 
-export interface ReadManyDeps extends Pick<Context, 'clock' | 'client' | 'topology' | 'timeoutMs'> {
+export interface BatchReaderDeps extends Pick<Context, 'clock' | 'client' | 'topology' | 'timeoutMs'> {
   readonly primary: Pick<Primary, 'isAbsent'>
-  readonly reads: Pick<Reads, 'read' | 'readHere' | 'loadInstead'>
+  readonly reads: Pick<ReadCoalescer, 'read' | 'readHere' | 'loadInstead'>
   readonly near: Pick<NearCaches, 'granted'>
-  readonly sessionVersions: SessionVersions
-  readonly longCalls: LongCalls
+  readonly monotonicReads: MonotonicReads
+  readonly callTracker: CallTracker
 }
 
 /**
@@ -113,7 +120,7 @@ export interface ManyRequest extends ReadOptions, WaitLimits {
   readonly keys: readonly Key[]
   readonly encodedKeys: readonly string[]
   readonly from: From
-  readonly cacheReads: CacheReads
+  readonly cacheReads: NearFirstReader
   /** False if the call only uses near entries, and makes none. */
   readonly keepsNear: boolean
   readonly budget: ValueBudget
@@ -136,12 +143,12 @@ interface Asked {
   answered: number
 }
 
-export class ReadMany {
-  readonly #deps: ReadManyDeps
+export class BatchReader {
+  readonly #deps: BatchReaderDeps
   /** By the namespace of a declared cache. */
-  readonly #loadShares = new Map<string, LoadShares>()
+  readonly #loadShares = new Map<string, BatchLoadLimiter>()
 
-  constructor(deps: ReadManyDeps) {
+  constructor(deps: BatchReaderDeps) {
     this.#deps = deps
   }
 
@@ -159,13 +166,13 @@ export class ReadMany {
     }
     const shares = this.#sharesOf(request)
     const read = () => this.#readRest(request, found, remote, shares)
-    return this.#deps.longCalls.track(shares === undefined ? read() : shares.duringCall(read))
+    return this.#deps.callTracker.track(shares === undefined ? read() : shares.duringCall(read))
   }
 
   /** Undefined if the call loads no keys one by one. */
-  #sharesOf({ loader, definition }: ManyRequest): LoadShares | undefined {
+  #sharesOf({ loader, definition }: ManyRequest): BatchLoadLimiter | undefined {
     if (loader === undefined || loader.loadMany !== undefined) return undefined
-    if (!this.#loadShares.has(definition.namespace)) this.#loadShares.set(definition.namespace, new LoadShares())
+    if (!this.#loadShares.has(definition.namespace)) this.#loadShares.set(definition.namespace, new BatchLoadLimiter())
     return this.#loadShares.get(definition.namespace)
   }
 
@@ -173,7 +180,7 @@ export class ReadMany {
     request: ManyRequest,
     found: KeyState[],
     remote: KeysByPrimary,
-    shares: LoadShares | undefined
+    shares: BatchLoadLimiter | undefined
   ): Promise<KeyResult[]> {
     const { definition, encodedKeys, budget, signal } = request
     if (!prefersSingleReads(request, found, shares))
@@ -305,7 +312,7 @@ export class ReadMany {
   }
 
   #takePart(part: MessageOf<'found'>, asked: Asked, request: ManyRequest, found: KeyState[]): void {
-    const { sessionVersions, near } = this.#deps
+    const { monotonicReads, near } = this.#deps
     const { namespace, backups, counters } = request.definition
     for (let place = 0, begin = 0, nearPlace = 0; place < part.states.length; place++) {
       const key = asked.keys[asked.answered++]
@@ -320,7 +327,7 @@ export class ReadMany {
       const stamp = part.stamps[place] ?? 0
       const encodedKey = request.encodedKeys[index] as string
       counters.reads.primary++
-      sessionVersions.seen(partition, backups, stamp)
+      monotonicReads.seen(partition, backups, stamp)
       const terms = part.near.at(nearPlace)
       if (terms?.place === place) {
         nearPlace++
@@ -340,7 +347,7 @@ export class ReadMany {
 function prefersSingleReads(
   { loader, definition }: ManyRequest,
   found: readonly KeyState[],
-  shares: LoadShares | undefined
+  shares: BatchLoadLimiter | undefined
 ): boolean {
   if (loader === undefined) return false
   const unanswered = indexesOf(found, state => typeof state === 'string').length
@@ -349,7 +356,8 @@ function prefersSingleReads(
 
 function singleRead(request: ManyRequest, index: number): ReadRequest {
   const { definition, keys, encodedKeys, mode, freshness, loader, needsBytes } = request
-  const [key, encodedKey] = [keys[index] as Key, encodedKeys[index] as string]
+  const key = keys[index] as Key
+  const encodedKey = encodedKeys[index] as string
   return { definition, key, encodedKey, mode, freshness, loader, needsBytes }
 }
 
@@ -409,7 +417,8 @@ function readEach(
   read: (index: number) => Promise<void>
 ): Promise<void> {
   return new Promise<void>((resolve, reject) => {
-    let [next, running] = [0, 0]
+    let next = 0
+    let running = 0
     const beginNext = (): void => {
       while (next < indexes.length && (running === 0 || hasCapacity(indexes[next] as number, running))) {
         running++

@@ -1,7 +1,7 @@
 /**
  * The things that a member tells others each second, because no change may come that would tell them:
  *
- * - its primaries hear of surplus records (PROTOCOL P6), and of capacity for a copy that was given up (P7)
+ * - its primaries hear of surplus records (replication.md P6), and of capacity for a copy that was given up (P7)
  * - all data members hear of range tombstones (T5)
  */
 import { waitUntil } from '../base/async.ts'
@@ -16,26 +16,26 @@ import type { Partition } from './state/partition.ts'
 
 /** So many members hear of new range tombstones in one tick. */
 const TOLD_PER_TICK_MAX = 16
-/** In a deploy, a full member may lack capacity for about a minute (`full-backups.ts`). */
+/** In a deploy, a full member may lack capacity for about a minute (`backup-pressure.ts`). */
 const FULL_WARN_MS = 120_000
 const FULL_QUIET_MS = 3_600_000
 
-export interface RemindersDeps extends Pick<Context, 'self' | 'clock' | 'outbox' | 'topology' | 'throttledLog'> {
+export interface PeriodicNoticesDeps extends Pick<Context, 'self' | 'clock' | 'outbox' | 'topology' | 'throttledLog'> {
   readonly store: Store
   readonly streams: FollowerStreams
   readonly sentTombstones: SentTombstones
   readonly partitionAt: (number: number) => Partition
 }
 
-export class Reminders {
-  readonly #deps: RemindersDeps
+export class PeriodicNotices {
+  readonly #deps: PeriodicNoticesDeps
   /** The bytes of each partition that was given up, until there is capacity for them again. */
   readonly #bytesGivenUp = new Map<number, number>()
   #ticks = 0
   /** The last time at which this member had capacity for all of its copies. */
   #hadCapacityMs = 0
 
-  constructor(deps: RemindersDeps) {
+  constructor(deps: PeriodicNoticesDeps) {
     this.#deps = deps
   }
 
