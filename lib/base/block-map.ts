@@ -1,11 +1,11 @@
-/** Like a `RisingMap`, for numbers that may also come in any order. A new entry moves only those of its own block. */
-import { RisingMap } from './rising-map.ts'
+/** Like a `SequenceMap`, for numbers that may also come in any order. A new entry moves only those of its own block. */
+import { SequenceMap } from './sequence-map.ts'
 
 const BLOCK_NUMBERS = 512
 
 export class BlockMap<V> {
   /** No block is empty. */
-  readonly #blocks = new RisingMap<RisingMap<V>>()
+  readonly #blocks = new SequenceMap<SequenceMap<V>>()
   #size = 0
 
   get size(): number {
@@ -21,7 +21,7 @@ export class BlockMap<V> {
   }
 
   set(number: number, value: V): void {
-    const block = this.#blocks.get(blockOf(number)) ?? new RisingMap()
+    const block = this.#blocks.get(blockOf(number)) ?? new SequenceMap()
     const before = block.size
     if (before === 0) this.#blocks.set(blockOf(number), block)
     block.set(number, value)

@@ -1,9 +1,9 @@
 /** A set that finds its oldest value at once. A `Set` passes all deleted values first, which is slow for a long queue. */
-import { RisingMap } from './rising-map.ts'
+import { SequenceMap } from './sequence-map.ts'
 
 export class QueueSet<V> {
   readonly #numbers = new Map<V, number>()
-  readonly #values = new RisingMap<V>()
+  readonly #values = new SequenceMap<V>()
   #arrivals = 0
 
   get first(): V | undefined {

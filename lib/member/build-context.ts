@@ -13,7 +13,7 @@ import type { Clock, Detach, Logger, Random } from '../base/ports/runtime.ts'
 import { noTracing, type Tracing } from '../base/ports/tracing.ts'
 import type { Transport } from '../base/ports/transport.ts'
 import { Membership } from '../cluster/membership/membership.ts'
-import { Protocol } from '../cluster/membership/protocol.ts'
+import { MembershipProtocol } from '../cluster/membership/protocol.ts'
 import { PARTITIONS } from '../cluster/placement/hash.ts'
 import type { buildTable } from '../cluster/placement/partition-table.ts'
 import { RpcClient } from '../cluster/rpc/client.ts'
@@ -70,7 +70,7 @@ export function buildContext(ports: Ports, settings: MeshSettings) {
     speaks: WIRE_VERSION
   } as const
   const random = runtime.random.fork('membership')
-  const protocol = new Protocol({ self: record, random, stats, minMembers, nowMs: clock.monotonic() })
+  const protocol = new MembershipProtocol({ self: record, random, stats, minMembers, nowMs: clock.monotonic() })
 
   const outbox = new Outbox({ ...runtime, transport })
   const client: RpcClient = new RpcClient({ ...runtime, outbox, heardAtMs: peer => links.heardAtMs(peer) })
@@ -114,7 +114,7 @@ function buildRuntime(ports: Ports, settings: MeshSettings): Runtime {
   }
 }
 
-function helloOf({ mesh, region }: Runtime, protocol: Protocol): MessageOf<'hello'> {
+function helloOf({ mesh, region }: Runtime, protocol: MembershipProtocol): MessageOf<'hello'> {
   const placement = placementHashOf(mesh)
   const record = { ...protocol.self, firstHand: true }
   return { type: 'hello', mesh, partitions: PARTITIONS, placement, record, region }

@@ -30,11 +30,11 @@ interface Reached {
 export function answerBackupWaits(deps: BackupWaitsDeps): void {
   const { clock, meshClock, server } = deps
   /** By the number of backups that they wait for. */
-  const backlogsOfTurn = new Map<number, Promise<Backlog>>()
-  const backlogAtEndOfTurn = async (acks: number): Promise<Backlog> => {
+  const backlogsOfTurn = new Map<number, Promise<LogWatermark>>()
+  const backlogAtEndOfTurn = async (acks: number): Promise<LogWatermark> => {
     await new Promise<void>(resolve => clock.defer(resolve))
     backlogsOfTurn.delete(acks)
-    return new Backlog(deps, acks)
+    return new LogWatermark(deps, acks)
   }
   server.handle('waitForBackups', (_, { backupAcks, untilMs }, respond) => {
     const endMs = clock.monotonic() + Math.min(untilMs - meshClock.now(), WAIT_MS_MAX)
@@ -49,7 +49,7 @@ export function answerBackupWaits(deps: BackupWaitsDeps): void {
 }
 
 /** The positions of all logs at one moment, which `acks` followers must reach. */
-class Backlog {
+class LogWatermark {
   readonly #acks: number
   readonly #written: readonly Written[]
   /** A partition that lacked copies at the last look. */

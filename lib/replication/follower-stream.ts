@@ -9,7 +9,7 @@
  *
  * Partitions that lag behind take turns with new changes, and are not copied faster than `transferRate`.
  */
-import { Copies } from '../base/memory.ts'
+import { CopyArena } from '../base/memory.ts'
 import type { Cancel } from '../base/ports/runtime.ts'
 import type { PeerId } from '../base/ports/transport.ts'
 import type { MessageOf } from '../cluster/rpc/messages.ts'
@@ -69,7 +69,7 @@ export class FollowerStream {
   readonly #lagging = new Set<Partition>()
   readonly #sentRecords = new SentRecords()
   /** The values of the batch under way, which may have to be sent again. */
-  readonly #copies = new Copies()
+  readonly #copies = new CopyArena()
   #underWay: Batch | undefined
   #isScheduled = false
   #isClosed = false

@@ -17,8 +17,8 @@ import type { DedupTable } from './dedup-table.ts'
 import type { RateLimiter } from './rate-limiter.ts'
 import type { SentTombstones } from './sent-tombstones.ts'
 import { EMPTY_LOG, type LogGap, withPartition } from './state/entries.ts'
-import type { ReplicaProgress } from './state/followers.ts'
 import type { Partition } from './state/partition.ts'
+import type { ReplicaProgress } from './state/progress-tracker.ts'
 
 const RETRY_MS = 20
 /**

@@ -14,8 +14,8 @@ import { type PartitionTable, siteNamesOf } from '../cluster/placement/partition
 import type { MessageOf } from '../cluster/rpc/messages.ts'
 import type { Respond } from '../cluster/rpc/server.ts'
 import type { Context } from '../cluster/topology/context.ts'
-import type { Ranked } from './state/followers.ts'
 import type { Partition } from './state/partition.ts'
+import type { Ranked } from './state/progress-tracker.ts'
 
 const ASK_EVERY_MS = 50
 const ANSWER_MS_MAX = 2_000

@@ -8,12 +8,12 @@
  *
  * A write that waits for all followers passes over suspected ones. Otherwise each dead one would make deletes fail.
  */
-import { BusyMap } from '../base/busy-map.ts'
+import { HighChurnMap } from '../base/high-churn-map.ts'
 import type { Stats } from '../base/observe/stats.ts'
 import type { Clock } from '../base/ports/runtime.ts'
 import type { PeerId } from '../base/ports/transport.ts'
 import type { RpcClient } from '../cluster/rpc/client.ts'
-import { Deadlines, Wait } from '../cluster/rpc/deadlines.ts'
+import { DeadlineEntry, DeadlineQueue } from '../cluster/rpc/deadlines.ts'
 import { ACKS_ALL } from '../cluster/rpc/fields.ts'
 import type { Topology } from '../cluster/topology/topology.ts'
 import type { StoredRecord } from '../store/record.ts'
@@ -38,7 +38,7 @@ export interface WaitingWrite {
 
 export type OnEnd = (confirmed: Confirmed) => void
 
-class AckWait extends Wait {
+class AckWait extends DeadlineEntry {
   readonly write: WaitingWrite
   readonly partition: Partition
   /** The time that is left after the first deadline. With 0, the next deadline is the last. */
@@ -61,7 +61,7 @@ class AckWait extends Wait {
 }
 
 interface Kind extends Pick<WaitingWrite, 'backups' | 'backupAcks'> {
-  readonly byPartition: BusyMap<Partition, Set<AckWait>>
+  readonly byPartition: HighChurnMap<Partition, Set<AckWait>>
 }
 
 export interface WriteAcksDeps {
@@ -73,14 +73,14 @@ export interface WriteAcksDeps {
 
 export class WriteAcks {
   readonly #deps: WriteAcksDeps
-  readonly #deadlines: Deadlines<AckWait>
+  readonly #deadlines: DeadlineQueue<AckWait>
   /** The writes of one kind need the same followers. So those of a partition complete in order. */
   readonly #kinds: Kind[] = []
   #arrivals = 0
 
   constructor(deps: WriteAcksDeps) {
     this.#deps = deps
-    this.#deadlines = new Deadlines(deps.clock, wait => this.#deadlineReached(wait))
+    this.#deadlines = new DeadlineQueue(deps.clock, wait => this.#deadlineReached(wait))
   }
 
   /** A caller waits for followers. */
@@ -138,7 +138,7 @@ export class WriteAcks {
 
   #kindOf({ backups, backupAcks }: WaitingWrite): Kind {
     for (const kind of this.#kinds) if (kind.backups === backups && kind.backupAcks === backupAcks) return kind
-    const kind: Kind = { backups, backupAcks, byPartition: new BusyMap() }
+    const kind: Kind = { backups, backupAcks, byPartition: new HighChurnMap() }
     this.#kinds.push(kind)
     return kind
   }

@@ -23,12 +23,12 @@ import type { Cancel, Random } from '../base/ports/runtime.ts'
 import {
   type Address,
   AUTH_FAILED,
+  ConnectionRefused,
+  ConnectTimeout,
   DIAL_STEP_MS_MAX,
   FRAME_BYTES_MAX,
   type Lane,
   type LinkEvents,
-  NoAnswer,
-  NobodyListens,
   type PeerId,
   type Transport
 } from '../base/ports/transport.ts'
@@ -167,11 +167,11 @@ export class Network {
       let isOver = false
       const cancelTimeout = this.world.after(DIAL_STEP_MS_MAX, from.process, () => {
         isOver = true
-        reject(new NoAnswer())
+        reject(new ConnectTimeout())
       })
       const target = find()
       if (target === from) return this.#settleDial(from, cancelTimeout, 0, () => resolve(from.self))
-      const refuse = (why: Error = new NobodyListens()): void =>
+      const refuse = (why: Error = new ConnectionRefused()): void =>
         this.#settleDial(from, cancelTimeout, 0, () => reject(why))
       // No process listens there, so the machine itself refuses.
       if (target === undefined) return refuse()

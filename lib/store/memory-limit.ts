@@ -1,7 +1,7 @@
 /**
  * The memory limits, and the order in which records are evicted.
  *
- * Expired records go by themselves (`sweep.ts`). The others are evicted in this order:
+ * Expired records go by themselves (`sweeper.ts`). The others are evicted in this order:
  *
  * 1. Own values go in the order of their cache (`eviction.ts`), until they are a quarter of all values.
  *    `memory-sharing.ts` chooses the cache.

@@ -13,7 +13,7 @@
  * Each tombstone expires after `tombstoneTtl`.
  *
  * A tombstone does not search for its records. That would be a scan of all records for each one. A covered record stays
- * in memory until a read or the sweep finds it (`sweep.ts`).
+ * in memory until a read or the sweep finds it (`sweeper.ts`).
  *
  * Not promised: that a member which was away for longer brings nothing back. Rule P7 deals with that.
  */
@@ -71,7 +71,7 @@ export interface TombstoneTarget {
 }
 
 /** Tombstones by their `text`, and the sum of their bytes. Delete an entry before you set it again. */
-class ByText extends Map<string, RangeTombstone> {
+class TombstonesByText extends Map<string, RangeTombstone> {
   bytes = 0
   #unsorted = 0
   readonly #ofAllCaches: Sums
@@ -113,7 +113,7 @@ class ByText extends Map<string, RangeTombstone> {
 /** The tombstones of one cache, for prefixes or for tags. */
 interface Group {
   /** By age, and the latest ones in the order of their arrival. */
-  readonly byText: ByText
+  readonly byText: TombstonesByText
   /** The lengths that its prefixes or tags have had. A key has at most one prefix of each length. */
   readonly lengths: Set<number>
   /** New records are above this stamp, and need no further comparison. */
@@ -303,7 +303,7 @@ export function bytesOfTombstones(tombstones: readonly RangeTombstone[]): number
 }
 
 function emptyGroup(ofAllCaches: Sums): Group {
-  return { byText: new ByText(ofAllCaches), lengths: new Set(), highestStamp: 0 }
+  return { byText: new TombstonesByText(ofAllCaches), lengths: new Set(), highestStamp: 0 }
 }
 
 /** Removes the first tombstones, up to one that stays. */

@@ -30,7 +30,7 @@ export class RecordIndex {
   bytes = 0
   tombstoneBytes = 0
   copyBytes = 0
-  /** Set by the store. True if a range tombstone covers the record, which is removed later (`sweep.ts`). */
+  /** Set by the store. True if a range tombstone covers the record, which is removed later (`sweeper.ts`). */
   isCovered: (id: number) => boolean = () => false
   /** The same, if the record will leave no tombstone of its own. */
   willBePurged: (id: number) => boolean = () => false

@@ -7,7 +7,7 @@ import { peerIdFromPrivateKey } from '@libp2p/peer-id'
 import { afterEach, describe, expect, test } from 'vitest'
 import { type Admitted, admitDialer, dialMember } from '../../lib/adapters/libp2p/handshake.ts'
 import { type MeshKey, meshKeys } from '../../lib/adapters/mesh-keys.ts'
-import { NoAnswer } from '../../lib/base/ports/transport.ts'
+import { ConnectTimeout } from '../../lib/base/ports/transport.ts'
 import { listenOnLoopback } from './loopback.ts'
 import { settleInRealTime as settle } from './settle.ts'
 
@@ -150,7 +150,7 @@ describe('the handshake', () => {
 
   test('fails at the dialer if the listener falls silent', async () => {
     const address = await listen(() => {})
-    await expect(dial(address, await side())).rejects.toThrow(NoAnswer)
+    await expect(dial(address, await side())).rejects.toThrow(ConnectTimeout)
   })
 
   test('fails at the listener if a proof comes byte by byte', async () => {
@@ -164,7 +164,7 @@ describe('the handshake', () => {
     )
     const timer = setInterval(() => socket.write('x'), 100)
     cleanups.push(() => clearInterval(timer))
-    await expect(outcomes[0]).rejects.toThrow(NoAnswer)
+    await expect(outcomes[0]).rejects.toThrow(ConnectTimeout)
   })
 
   test.each(['dialer', 'listener'] as const)('fails if large packets to the %s are lost', async role => {

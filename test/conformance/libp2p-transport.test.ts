@@ -19,7 +19,7 @@ import { StreamSocket } from '../../lib/adapters/libp2p/stream-socket.ts'
 import { Tcp } from '../../lib/adapters/libp2p/tcp.ts'
 import { libp2pAdapters } from '../../lib/adapters/libp2p/transport.ts'
 import { meshKeys } from '../../lib/adapters/mesh-keys.ts'
-import { type Address, DIAL_STEP_MS_MAX, type LinkEvents, NoAnswer } from '../../lib/base/ports/transport.ts'
+import { type Address, ConnectTimeout, DIAL_STEP_MS_MAX, type LinkEvents } from '../../lib/base/ports/transport.ts'
 import { freezingProxy } from './freezing-proxy.ts'
 import { freeAddress, throwingLog } from './libp2p-world.ts'
 import { listenOnLoopback } from './loopback.ts'
@@ -72,7 +72,7 @@ test.each([
   const lookup = vi.spyOn(dns, 'lookup').mockImplementation(fail as never)
   cleanups.push(() => lookup.mockRestore())
   const error = await transport.connect('cache.invalid:7700').catch((error: unknown) => error)
-  expect([String(error), error instanceof NoAnswer]).toEqual([expect.stringContaining(code), mayHaveMember])
+  expect([String(error), error instanceof ConnectTimeout]).toEqual([expect.stringContaining(code), mayHaveMember])
 })
 
 test('the dials to one host share a lookup while it runs, so that those of the application need not wait', async () => {
@@ -177,7 +177,7 @@ describe('links', () => {
 
   test('a dial gets no answer from a peer that proves itself and never greets', async () => {
     const [a, { tcp }] = [await member(), await rawPeer()]
-    await expect(a.transport.connect(`127.0.0.1:${await tcp.listen('127.0.0.1', 0)}`)).rejects.toThrow(NoAnswer)
+    await expect(a.transport.connect(`127.0.0.1:${await tcp.listen('127.0.0.1', 0)}`)).rejects.toThrow(ConnectTimeout)
   })
 
   test('a frame over the limit closes the link and is not delivered', async () => {

@@ -3,12 +3,12 @@ import { release } from '../../lib/base/memory.ts'
 import {
   type Address,
   AUTH_FAILED,
+  ConnectionRefused,
+  ConnectTimeout,
   DIAL_STEP_MS_MAX,
   FRAME_BYTES_MAX,
   type Lane,
   type LinkEvents,
-  NoAnswer,
-  NobodyListens,
   type PeerId,
   type Transport
 } from '../../lib/base/ports/transport.ts'
@@ -122,13 +122,13 @@ export function transportSuite(name: string, makeWorld: () => Promise<TransportW
     test('5: connect to an address at which no process listens rejects with NobodyListens', async () => {
       const a = await join()
       const dial = during(world.settle, a.connect(await world.deadAddress()), 'a dial to nobody')
-      await expect(dial).rejects.toBeInstanceOf(NobodyListens)
+      await expect(dial).rejects.toBeInstanceOf(ConnectionRefused)
     })
 
     test('5: connect to an address that neither answers nor refuses rejects with NoAnswer', async () => {
       const a = await join()
       const dial = during(world.settle, a.connect(await world.silentAddress()), 'a dial into silence')
-      await expect(dial).rejects.toBeInstanceOf(NoAnswer)
+      await expect(dial).rejects.toBeInstanceOf(ConnectTimeout)
     })
 
     test('5: connect to an invalid address rejects', async () => {
@@ -493,7 +493,7 @@ class Member implements LinkEvents {
   async reach(to: Member): Promise<PeerId> {
     for (;;) {
       const found = await this.connect(to.address).catch((error: unknown) => {
-        if (!(error instanceof NoAnswer)) throw error
+        if (!(error instanceof ConnectTimeout)) throw error
       })
       if (found !== undefined) return found
     }

@@ -22,10 +22,10 @@ import {
   type Part,
   type Receipt
 } from '../../lib/replication/state/entries.ts'
-import type { Ranked } from '../../lib/replication/state/followers.ts'
 import type { Epoch } from '../../lib/replication/state/history.ts'
 import { decideMerge } from '../../lib/replication/state/merge-decision.ts'
 import { Partition } from '../../lib/replication/state/partition.ts'
+import type { Ranked } from '../../lib/replication/state/progress-tracker.ts'
 import { mayBePurged } from '../../lib/replication/state/purge-marks.ts'
 import type { StoredRecord } from '../../lib/store/record.ts'
 import { Dice } from './fuzz/dice.ts'

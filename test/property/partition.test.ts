@@ -1,9 +1,9 @@
 /** The state machine of a partition in random histories. Each planted bug must be found. */
 import { describe, expect, it } from 'vitest'
 import { EMPTY_LOG } from '../../lib/replication/state/entries.ts'
-import { Followers } from '../../lib/replication/state/followers.ts'
 import { LogRecovery } from '../../lib/replication/state/log-recovery.ts'
 import { Partition } from '../../lib/replication/state/partition.ts'
+import { ProgressTracker } from '../../lib/replication/state/progress-tracker.ts'
 import { plant } from '../support/plant.ts'
 import { Failure, type Mode, ModelLog, World } from './partition-model.ts'
 
@@ -68,7 +68,7 @@ it.each(Object.entries(FOUND))('history %s does not show again that %s', seed =>
 const prototype = Partition.prototype
 const { followed } = prototype
 const { answered } = LogRecovery.prototype
-const { partFor, received } = Followers.prototype
+const { partFor, received } = ProgressTracker.prototype
 
 /** Each one breaks a rule of the state machine. */
 const PLANTED: Readonly<Record<string, readonly [string, () => void]>> = {
@@ -82,13 +82,13 @@ const PLANTED: Readonly<Record<string, readonly [string, () => void]>> = {
   'a primary that goes on after it was refused': [
     'members that pause',
     () =>
-      plant(Followers.prototype, 'received', function (this: Followers<Partition>, id, part, receipt) {
+      plant(ProgressTracker.prototype, 'received', function (this: ProgressTracker<Partition>, id, part, receipt) {
         received.call(this, id, part, receipt === 'refused' ? 'held' : receipt)
       })
   ],
   'a write that is acknowledged when it is sent': [
     'one crash with one acknowledgement',
-    () => plant(Followers.prototype, 'heldOf', () => Number.POSITIVE_INFINITY)
+    () => plant(ProgressTracker.prototype, 'heldOf', () => Number.POSITIVE_INFINITY)
   ],
   'a new primary that does not merge the logs of others': [
     'splits with a merge function',
@@ -101,7 +101,7 @@ const PLANTED: Readonly<Record<string, readonly [string, () => void]>> = {
   'evictions that followers do not hear of': [
     'evictions',
     () =>
-      plant(Followers.prototype, 'partFor', function (this: Followers<Partition>, id, bytesMax) {
+      plant(ProgressTracker.prototype, 'partFor', function (this: ProgressTracker<Partition>, id, bytesMax) {
         const part = partFor.call(this, id, bytesMax)
         return part && { ...part, evicted: [], digests: undefined }
       })

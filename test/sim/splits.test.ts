@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
 import { LogFetcher } from '../../lib/replication/log-fetcher.ts'
-import { Followers } from '../../lib/replication/state/followers.ts'
+import { ProgressTracker } from '../../lib/replication/state/progress-tracker.ts'
 import { plant } from '../support/plant.ts'
 import { withSeeds } from '../support/seeds.ts'
 import { expectFoundIn } from './planted.ts'
@@ -21,7 +21,7 @@ it('random splits find a primary that does not fetch the older records that it l
 it('random splits find a waitForBackups that waits for changes that a backup does not need', {
   tags: ['long']
 }, async () => {
-  plant(Followers.prototype, 'copiesOf', function (this: typeof Followers.prototype, position) {
+  plant(ProgressTracker.prototype, 'copiesOf', function (this: typeof ProgressTracker.prototype, position) {
     return { held: this.all.filter(({ held }) => held >= position).length, needed: this.all.length }
   })
   await expectFoundIn(runSplits, /a quiet mesh is healthy/)

@@ -1,4 +1,4 @@
-import { Origin } from '../../lib/cache/loading/origin.ts'
+import { LoaderRunner } from '../../lib/cache/loading/loader-runner.ts'
 import { plant } from './plant.ts'
 
 /**
@@ -6,5 +6,5 @@ import { plant } from './plant.ts'
  * Real traffic would add calls to the loaders and metrics that the test counts.
  */
 export function assumeWorkingLoaders(): void {
-  plant(Origin.prototype, 'hasWorkingLoader', () => true)
+  plant(LoaderRunner.prototype, 'hasWorkingLoader', () => true)
 }

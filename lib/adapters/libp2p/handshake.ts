@@ -32,7 +32,7 @@ import { publicKeyFromRaw } from '@libp2p/crypto/keys'
 import type { PeerId, PrivateKey } from '@libp2p/interface'
 import { peerIdFromPublicKey } from '@libp2p/peer-id'
 import { NO_BYTES } from '../../base/bytes.ts'
-import { AUTH_FAILED, DIAL_STEP_MS_MAX, NoAnswer } from '../../base/ports/transport.ts'
+import { AUTH_FAILED, ConnectTimeout, DIAL_STEP_MS_MAX } from '../../base/ports/transport.ts'
 import { isFinalIdentity, isIdentityOf, type MeshKey, withMoreToTry } from '../mesh-keys.ts'
 
 /** A connection whose other end has proved the key of the mesh, and then its own. */
@@ -180,7 +180,7 @@ export async function read(socket: Duplex, bytes: number): Promise<Buffer> {
  */
 export function step(socket: Duplex, event: string, isDone = () => true): Promise<void> {
   return new Promise((resolve, reject) => {
-    const timer = setTimeout(() => socket.destroy(new NoAnswer()), STEP_MS_MAX)
+    const timer = setTimeout(() => socket.destroy(new ConnectTimeout()), STEP_MS_MAX)
     const onEvent = () => isDone() && settle(resolve)
     const onClose = () => settle(() => reject(socket.errored ?? new Error('the connection closed in the handshake')))
     const settle = (outcome: () => void) => {

@@ -25,10 +25,10 @@ import type { Connection } from '@libp2p/interface'
 import { unlessAborted } from '../../base/async.ts'
 import {
   type Address,
+  ConnectTimeout,
   FRAME_BYTES_MAX,
   type Lane,
   type LinkEvents,
-  NoAnswer,
   type PeerId
 } from '../../base/ports/transport.ts'
 import { interned } from '../../base/strings.ts'
@@ -136,7 +136,7 @@ export class Libp2pLinks {
     const reason =
       candidate === undefined ? 'the connection has closed' : await unlessAborted(stopped, () => decisionOf(candidate))
     if (this.#hasLinkLike(connection)) return
-    throw reason === TOO_SLOW ? new NoAnswer() : new Error(`no link to ${connection.remotePeer}: ${reason}`)
+    throw reason === TOO_SLOW ? new ConnectTimeout() : new Error(`no link to ${connection.remotePeer}: ${reason}`)
   }
 
   /** Closes the link to a peer, and all its candidates. */

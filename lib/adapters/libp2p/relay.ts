@@ -24,7 +24,7 @@ import { pipeline } from 'node:stream'
 import { publicKeyFromRaw } from '@libp2p/crypto/keys'
 import type { Connection, Stream } from '@libp2p/interface'
 import { peerIdFromPublicKey, peerIdFromString } from '@libp2p/peer-id'
-import { NoAnswer, type PeerId } from '../../base/ports/transport.ts'
+import { ConnectTimeout, type PeerId } from '../../base/ports/transport.ts'
 import type { MeshKey } from '../mesh-keys.ts'
 import { admitDialer, dialMember, PUBLIC_KEY_BYTES, read, STEP_MS_MAX } from './handshake.ts'
 import { type MeshNode, relayOf } from './node.ts'
@@ -101,7 +101,7 @@ export class Relay {
 async function openStream(connection: Connection, listenerKey: Uint8Array): Promise<StreamSocket> {
   const options = { signal: AbortSignal.timeout(STEP_MS_MAX), maxOutboundStreams: RELAYED_STREAMS_MAX }
   const stream = await connection.newStream(RELAY_PROTOCOL, options).catch(error => {
-    throw options.signal.aborted ? new NoAnswer() : error
+    throw options.signal.aborted ? new ConnectTimeout() : error
   })
   const socket = new StreamSocket(stream)
   socket.write(listenerKey)

@@ -28,11 +28,11 @@ import type { PubSub } from '../../base/ports/pubsub.ts'
 import type { Logger } from '../../base/ports/runtime.ts'
 import {
   type Address,
+  ConnectionRefused,
+  ConnectTimeout,
   FRAME_BYTES_MAX,
   type Lane,
   type LinkEvents,
-  NoAnswer,
-  NobodyListens,
   type PeerId,
   type Transport
 } from '../../base/ports/transport.ts'
@@ -216,9 +216,9 @@ class Libp2pTransport implements Transport {
       return await dial()
     } catch (error) {
       this.#stopped.signal.throwIfAborted()
-      if (error instanceof NoAnswer) throw error
-      if (codeOf(error) === 'EAI_AGAIN') throw new NoAnswer('DNS gives no answer (EAI_AGAIN)')
-      if (codeOf(error) === 'ECONNREFUSED') throw new NobodyListens({ cause: error })
+      if (error instanceof ConnectTimeout) throw error
+      if (codeOf(error) === 'EAI_AGAIN') throw new ConnectTimeout('DNS gives no answer (EAI_AGAIN)')
+      if (codeOf(error) === 'ECONNREFUSED') throw new ConnectionRefused({ cause: error })
       throw new Error(reasonOf(error), { cause: error })
     }
   }

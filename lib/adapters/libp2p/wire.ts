@@ -10,7 +10,7 @@ import type { Socket } from 'node:net'
 import { finished } from 'node:stream/promises'
 import type { AbortOptions } from '@libp2p/interface'
 import { AbstractMultiaddrConnection, type AbstractMultiaddrConnectionInit, type SendResult } from '@libp2p/utils'
-import { adopt, release, SpareMemory } from '../../base/memory.ts'
+import { adopt, BlockPool, release } from '../../base/memory.ts'
 
 /** The most bytes that may wait in the socket. They keep it busy for a turn, and do not delay an urgent frame for long. */
 export const WIRE_BYTES_MAX = 128 * 1024
@@ -19,7 +19,7 @@ export const WIRE_BYTES_MAX = 128 * 1024
 const KEEP_ALIVE_MS = 30_000
 
 /** Memory for pieces on their way to a socket. */
-export const pieceMemory = new SpareMemory(64)
+export const pieceMemory = new BlockPool(64)
 
 export class Wire extends AbstractMultiaddrConnection {
   readonly #socket: Socket

@@ -3,7 +3,7 @@ import { PartialError } from '../../base/errors.ts'
 import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
 
 /**
- * A batch takes a quarter of a window at most (`cache/client/write-windows.ts`), so that other callers find capacity
+ * A batch takes a quarter of a window at most (`cache/client/write-limiter.ts`), so that other callers find capacity
  * too.
  */
 const BATCH_MAX = 4_096

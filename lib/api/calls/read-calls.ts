@@ -22,7 +22,7 @@ import {
 } from '../../cache/client/read-coalescer.ts'
 import type { Answer, ReadOptions, ReadRequest, Stored } from '../../cache/client/read-request.ts'
 import type { NearEntry } from '../../cache/near-cache/near-cache.ts'
-import type { NearCaches } from '../../cache/near-cache/near-caches.ts'
+import type { NearCacheManager } from '../../cache/near-cache/near-cache-manager.ts'
 import type { CacheDefinition, Entry, Version } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import { versionText } from '../../store/version.ts'
@@ -33,7 +33,7 @@ import { allOrPartial } from './many-keys.ts'
 export interface CacheReaderDeps extends Pick<Context, 'clock' | 'meshClock' | 'tracing'> {
   readonly reads: ReadCoalescer
   readonly readMany: BatchReader
-  readonly near: NearCaches
+  readonly near: NearCacheManager
 }
 
 type Found = Answer | NearEntry | undefined

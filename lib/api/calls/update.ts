@@ -63,7 +63,7 @@ interface UpdateDeps {
 }
 
 /** The place of one update in the queue of its key. */
-class Place {
+class QueuedUpdate {
   readonly #queue: UpdateQueue
   readonly #cache: string
   #onDone: (() => void) | undefined
@@ -106,7 +106,7 @@ class Place {
 }
 
 export function updateInTries(deps: UpdateDeps, terms: UpdateTerms): Promise<unknown> {
-  const place = new Place(terms.steps.queue, terms.cache)
+  const place = new QueuedUpdate(terms.steps.queue, terms.cache)
   // Without a timeout, a function that hangs must not keep the process alive.
   const wait = terms.timeoutMs === undefined ? orAborted : unlessAborted
   return wait(terms.signal, () => tryUntilWritten(deps, terms, place)).finally(() => place.leave())
@@ -115,7 +115,7 @@ export function updateInTries(deps: UpdateDeps, terms: UpdateTerms): Promise<unk
 async function tryUntilWritten(
   { clock, random }: UpdateDeps,
   { cache, key, fn, steps, timeoutMs, signal }: UpdateTerms,
-  place: Place
+  place: QueuedUpdate
 ): Promise<unknown> {
   const beganMs = clock.monotonic()
   const endMs = timeoutMs === undefined ? undefined : beganMs + timeoutMs

@@ -18,8 +18,8 @@
  *    - An address of this member resolves with `self`, and no link is made.
  *    - A dial has a few steps of about one round trip. It fails if one of them takes longer than `DIAL_STEP_MS_MAX`. So a
  *      silent address fails after that time, and a slow path gets its link.
- *    - It rejects with a message that says why. The error is `NoAnswer` if a step has taken too long or DNS has
- *      failed for now, and `NobodyListens` if the host has refused.
+ *    - It rejects with a message that says why. The error is `ConnectTimeout` if a step has taken too long or DNS has
+ *      failed for now, and `ConnectionRefused` if the host has refused.
  *    - A link that the peer has just closed may still count as up here. `onDown` then follows.
  *    - With `anew` it does not wait for an earlier dial of the same address. That dial may hang although the path is
  *      free again. It goes on all the same, because it may only be slow.
@@ -88,14 +88,14 @@ export const DIAL_STEP_MS_MAX = 3_000
 export const AUTH_FAILED = 'it has another secret, or none, or its mesh has another name'
 
 /** `connect` got no answer in time. A member may be there all the same: a slow process, or one behind a broken path. */
-export class NoAnswer extends Error {
+export class ConnectTimeout extends Error {
   constructor(reason = 'no answer in time') {
     super(reason)
   }
 }
 
 /** `connect` was refused by the host: it is there, and no process listens at the address. */
-export class NobodyListens extends Error {
+export class ConnectionRefused extends Error {
   constructor(options?: ErrorOptions) {
     super('nobody listens there', options)
   }

@@ -4,12 +4,12 @@
  * The origin takes `loadConcurrency` calls at a time, and a load that waits too long for it fails. So the other keys of a
  * `getMany` wait here.
  */
-import { BusyMap } from '../../base/busy-map.ts'
+import { HighChurnMap } from '../../base/high-churn-map.ts'
 
 export class BatchLoadLimiter {
   #calls = 0
   /** The number of reads under way, by their encoded key. */
-  readonly #reads = new BusyMap<string, number>()
+  readonly #reads = new HighChurnMap<string, number>()
 
   async duringCall<T>(call: () => Promise<T>): Promise<T> {
     this.#calls++

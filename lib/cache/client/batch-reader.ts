@@ -25,7 +25,7 @@ import { KEYS_MAX, type MessageOf, type Reply } from '../../cluster/rpc/messages
 import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import type { NearEntry } from '../near-cache/near-cache.ts'
-import type { NearCaches } from '../near-cache/near-caches.ts'
+import type { NearCacheManager } from '../near-cache/near-cache-manager.ts'
 import type { Primary } from '../primary/primary.ts'
 import { BatchLoadLimiter } from './batch-load-limiter.ts'
 import { type Names, notInTime, OVERLOADED_PAUSE_MS, overloaded, unexpected } from './call-errors.ts'
@@ -56,7 +56,7 @@ const ITEM_BYTES = 32
 export interface BatchReaderDeps extends Pick<Context, 'clock' | 'client' | 'topology' | 'timeoutMs'> {
   readonly primary: Pick<Primary, 'isAbsent'>
   readonly reads: Pick<ReadCoalescer, 'read' | 'readHere' | 'loadInstead'>
-  readonly near: Pick<NearCaches, 'granted'>
+  readonly near: Pick<NearCacheManager, 'granted'>
   readonly monotonicReads: MonotonicReads
   readonly callTracker: CallTracker
 }

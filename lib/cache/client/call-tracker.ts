@@ -2,11 +2,11 @@
  * The running calls that take several requests, such as `update` and `size`. A member that leaves finishes them first.
  * Its open requests do not show them, because there is none between two steps.
  */
-import { RisingMap } from '../../base/rising-map.ts'
+import { SequenceMap } from '../../base/sequence-map.ts'
 
 export class CallTracker {
-  /** By their numbers. A set of promises would keep their results in memory for long (`base/busy-map.ts`). */
-  readonly #running = new RisingMap<true>()
+  /** By their numbers. A set of promises would keep their results in memory for long (`base/high-churn-map.ts`). */
+  readonly #running = new SequenceMap<true>()
   #last = 0
 
   track<T>(call: Promise<T>): Promise<T> {

@@ -16,10 +16,10 @@
  */
 
 import { ANSWERS_WITHIN_MS } from '../../cluster/rpc/client.ts'
-import { type Deadlines, Wait } from '../../cluster/rpc/deadlines.ts'
+import { DeadlineEntry, type DeadlineQueue } from '../../cluster/rpc/deadlines.ts'
 import { mayBeStale } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
-import { isOriginAnswer } from '../loading/run-loader.ts'
+import { isOriginAnswer } from '../loading/load-result.ts'
 import type { Primary } from '../primary/primary.ts'
 import { isNoAnswer } from './call-errors.ts'
 import type { Answer, FailedLoad, MonotonicReads, OpenRead } from './read-request.ts'
@@ -34,11 +34,11 @@ const WAIT_PARTS = 6
 interface FallbackLoadDeps extends Pick<Context, 'client' | 'topology'> {
   readonly primary: Pick<Primary, 'loads'>
   readonly monotonicReads: MonotonicReads
-  readonly localLoads: Deadlines<FallbackLoad>
+  readonly localLoads: DeadlineQueue<FallbackLoad>
 }
 
 /** Its deadline is the time that the mesh has to answer. */
-export class FallbackLoad extends Wait {
+export class FallbackLoad extends DeadlineEntry {
   readonly #read: OpenRead
   readonly #deps: FallbackLoadDeps
   readonly #load: () => void

@@ -31,16 +31,16 @@ import type { ReadSource } from '../../base/observe/cache-counters.ts'
 import type { Cancel } from '../../base/ports/runtime.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
 import { CallFailed, type OpenCall, type Slowness } from '../../cluster/rpc/client.ts'
-import type { Deadlines } from '../../cluster/rpc/deadlines.ts'
+import type { DeadlineQueue } from '../../cluster/rpc/deadlines.ts'
 import type { MessageOf, Reply } from '../../cluster/rpc/messages.ts'
 import type { ReadLeaseGrant } from '../../cluster/rpc/near-messages.ts'
 import { type CacheDefinition, mayBeStale } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import { asksFirst } from '../../store/region-mode.ts'
-import type { LeasedLoads, LeasedResult } from '../loading/leased-loads.ts'
-import { type FailedMember, isLoaderFailure, type Loader, loadErrorOf } from '../loading/run-loader.ts'
+import type { LeasedLoadRunner, LeasedResult } from '../loading/leased-load-runner.ts'
+import { type FailedMember, isLoaderFailure, type Loader, loadErrorOf } from '../loading/load-result.ts'
 import type { FetchedValue } from '../near-cache/copy-table.ts'
-import type { NearCaches } from '../near-cache/near-caches.ts'
+import type { NearCacheManager } from '../near-cache/near-cache-manager.ts'
 import { type Primary, SYNCING_WAIT_MS } from '../primary/primary.ts'
 import {
   isNoAnswer,
@@ -89,13 +89,13 @@ export interface PendingReadDeps
     'clock' | 'meshClock' | 'client' | 'stats' | 'topology' | 'throttledLog' | 'timeoutMs' | 'tracing'
   > {
   readonly primary: Primary
-  readonly leasedLoads: LeasedLoads
+  readonly leasedLoads: LeasedLoadRunner
   readonly backups: BackupClient
   readonly monotonicReads: MonotonicReads
   readonly budget: HedgeBudget
-  readonly near: Pick<NearCaches, 'granted' | 'of'>
+  readonly near: Pick<NearCacheManager, 'granted' | 'of'>
   readonly handout: DecodePacer
-  readonly localLoads: Deadlines<FallbackLoad>
+  readonly localLoads: DeadlineQueue<FallbackLoad>
   /** Reads that `softTimeout` has answered, and whose calls stay open for a lease. */
   readonly staying: Set<PendingRead>
 }

@@ -16,12 +16,12 @@ import { freeze, Undecodable } from '../../base/codec/values.ts'
 import { MeshError } from '../../base/errors.ts'
 import { release } from '../../base/memory.ts'
 import { PARTITIONS } from '../../cluster/placement/hash.ts'
-import { Deadlines } from '../../cluster/rpc/deadlines.ts'
+import { DeadlineQueue } from '../../cluster/rpc/deadlines.ts'
 import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
 import { type Copy, IN_PLACE, type StoredRecord } from '../../store/record.ts'
-import { warnUndecodable } from '../loading/run-loader.ts'
+import { warnUndecodable } from '../loading/load-result.ts'
 import type { NearCache, NearEntry } from '../near-cache/near-cache.ts'
-import type { NearCaches } from '../near-cache/near-caches.ts'
+import type { NearCacheManager } from '../near-cache/near-cache-manager.ts'
 import { DecodePacer } from './decode-pacer.ts'
 import { type Caller, fail, PendingRead, type PendingReadDeps } from './pending-read.ts'
 import { type Answer, isRetained, type ReadRequest, type Stored } from './read-request.ts'
@@ -52,7 +52,7 @@ export class ReadCoalescer {
   #callers = 0
 
   constructor(deps: Omit<PendingReadDeps, 'handout' | 'localLoads' | 'staying'>) {
-    const localLoads: PendingReadDeps['localLoads'] = new Deadlines(deps.clock, load => load.partOver())
+    const localLoads: PendingReadDeps['localLoads'] = new DeadlineQueue(deps.clock, load => load.partOver())
     this.#deps = { ...deps, handout: new DecodePacer(deps.clock), localLoads, staying: new Set() }
   }
 
@@ -195,12 +195,12 @@ export type From = 'near' | 'primary' | undefined
  * definition.
  */
 export class NearFirstReader {
-  readonly #nearCaches: NearCaches
+  readonly #nearCaches: NearCacheManager
   readonly #reads: ReadCoalescer
   #definition: CacheDefinition | undefined
   #near: NearCache | undefined
 
-  constructor(nearCaches: NearCaches, reads: ReadCoalescer) {
+  constructor(nearCaches: NearCacheManager, reads: ReadCoalescer) {
     this.#nearCaches = nearCaches
     this.#reads = reads
   }

@@ -9,7 +9,7 @@ import type { OpenCall } from '../../cluster/rpc/client.ts'
 import type { LoadOutcome, MessageOf, Reply } from '../../cluster/rpc/messages.ts'
 import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
 import type { MeshClock } from '../../store/version.ts'
-import type { Loader } from '../loading/run-loader.ts'
+import type { Loader } from '../loading/load-result.ts'
 
 export interface ReadRequest {
   readonly definition: CacheDefinition

@@ -30,7 +30,7 @@ import type { MessageOf } from '../../cluster/rpc/messages.ts'
 import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import type { Store } from '../../store/store.ts'
-import type { Broadcasts } from '../near-cache/broadcasts.ts'
+import type { InvalidationBroadcaster } from '../near-cache/invalidation-broadcaster.ts'
 import { tombstonesOf } from '../primary/clear-handler.ts'
 import { KEYS_PER_PAGE } from '../primary/scan-handler.ts'
 import { type AskDeps, askMember } from './ask-member.ts'
@@ -45,7 +45,7 @@ const OPEN_ROUNDS_MAX = 1_024
 
 export interface ScatterGatherDeps extends AskDeps, Pick<Context, 'meshClock'> {
   readonly store: Pick<Store, 'addRangeTombstone'>
-  readonly broadcasts: Pick<Broadcasts, 'cleared'>
+  readonly broadcasts: Pick<InvalidationBroadcaster, 'cleared'>
 }
 
 type Definition = Pick<CacheDefinition, 'name' | 'namespace'>

@@ -12,7 +12,7 @@ import type { CallFailed } from '../../cluster/rpc/client.ts'
 import { changeBytes } from '../../cluster/rpc/frame.ts'
 import type { ChangeAnswer, MessageOf, SignedChange } from '../../cluster/rpc/messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
-import type { Claim, WriteWindows } from './write-windows.ts'
+import type { Claim, WriteLimiter } from './write-limiter.ts'
 
 /** Such a request still shares the data lane (`cluster/rpc/outbox.ts`). Smaller ones would make both sides wake up more often. */
 const REQUEST_BYTES_MAX = 52 * 1024
@@ -45,11 +45,11 @@ interface OpenRequest {
 
 export class WriteBatcher {
   readonly #deps: WriteBatcherDeps
-  readonly #windows: WriteWindows
+  readonly #windows: WriteLimiter
   /** The requests of this turn. */
   readonly #open = new Map<PeerId, OpenRequest>()
 
-  constructor(deps: WriteBatcherDeps, windows: WriteWindows) {
+  constructor(deps: WriteBatcherDeps, windows: WriteLimiter) {
     this.#deps = deps
     this.#windows = windows
     // A read must not pass a write that has begun, even if nobody has awaited the write.

@@ -10,7 +10,7 @@
  * A load that runs here goes on while a caller waits for it. Refreshes and leased loads go on without callers (loads.md
  * F5).
  *
- * `load-results.ts` stores the result and answers the waiters.
+ * `load-result-handler.ts` stores the result and answers the waiters.
  */
 
 import { decodeKey } from '../../base/codec/keys.ts'
@@ -21,10 +21,10 @@ import type { LoadReason, MessageOf, Reply } from '../../cluster/rpc/messages.ts
 import type { Respond } from '../../cluster/rpc/server.ts'
 import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
-import type { Holders } from '../near-cache/holders.ts'
-import { LoadResults, type LoadResultsDeps, type Reader, withoutValue } from './load-results.ts'
-import type { Origin } from './origin.ts'
-import { type Loader, type LoadResult, type LoadRun, refused } from './run-loader.ts'
+import type { ReadLeaseManager } from '../near-cache/read-lease-manager.ts'
+import { type Loader, type LoadResult, type LoadRun, refused } from './load-result.ts'
+import { LoadResultHandler, type LoadResultHandlerDeps, type Reader, withoutValue } from './load-result-handler.ts'
+import type { LoaderRunner } from './loader-runner.ts'
 import { doNothing, type PendingLoad, type Waiter } from './single-flight.ts'
 
 /** A holder that does not return its lease loses it this long after its load must be over. */
@@ -48,17 +48,17 @@ interface LocalLoadRequest {
 }
 
 export interface LoadCoordinatorDeps
-  extends LoadResultsDeps,
+  extends LoadResultHandlerDeps,
     Pick<Context, 'instanceId' | 'server' | 'links' | 'outbox' | 'catalog'> {
-  readonly origin: Origin
-  readonly holders: Pick<Holders, 'unconfirmedOf' | 'afterConfirmed'>
+  readonly origin: LoaderRunner
+  readonly holders: Pick<ReadLeaseManager, 'unconfirmedOf' | 'afterConfirmed'>
 }
 
 export class LoadCoordinator {
   /** Says whether callers wait at the primary for the load that this member runs under this lease. */
   readonly leaseAwaited = new Signal<MessageOf<'leaseAwaited'>>()
   readonly #deps: LoadCoordinatorDeps
-  readonly #results: LoadResults
+  readonly #results: LoadResultHandler
   /** Begins a new read of a key. */
   readonly #read: (peer: PeerId, request: LoadRequest, respond: Respond) => Cancel | undefined
 
@@ -67,7 +67,7 @@ export class LoadCoordinator {
     read: (peer: PeerId, request: LoadRequest, respond: Respond) => Cancel | undefined
   ) {
     this.#deps = deps
-    this.#results = new LoadResults(deps, (load, waiter) => this.#readAgain(load, waiter))
+    this.#results = new LoadResultHandler(deps, (load, waiter) => this.#readAgain(load, waiter))
     this.#read = read
     // The result is accepted even if the key has moved, because callers may still wait here for it.
     deps.server.handle('finishLoad', (peer, result, respond) => {

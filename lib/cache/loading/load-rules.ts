@@ -5,7 +5,7 @@
 import type { Cancel } from '../../base/ports/runtime.ts'
 import type { TombstoneTarget } from '../../store/range-tombstones.ts'
 import type { RecordKey } from '../../store/scan.ts'
-import type { LoadResult } from './run-loader.ts'
+import type { LoadResult } from './load-result.ts'
 
 export interface LoadRules {
   /** False only for a key that the origin does not have. It is not loaded. */

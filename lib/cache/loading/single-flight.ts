@@ -15,8 +15,9 @@
  *   1. lease v1 ─ the loader reads the old row ─ delete v2 ─ the result arrives: the load is closed, nothing is stored.
  *   2. lease v1 ─ delete v2 ─ a get arrives: no load is open, so it begins one with v3.
  */
-import { BusyMap } from '../../base/busy-map.ts'
+
 import { recordName } from '../../base/bytes.ts'
+import { HighChurnMap } from '../../base/high-churn-map.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { LoadReason, MessageOf, Reply } from '../../cluster/rpc/messages.ts'
 
@@ -90,10 +91,10 @@ export class PendingLoad {
 }
 
 export class SingleFlight {
-  readonly #open = new BusyMap<string, PendingLoad>()
-  readonly #leasedLoads = new BusyMap<number, PendingLoad>()
+  readonly #open = new HighChurnMap<string, PendingLoad>()
+  readonly #leasedLoads = new HighChurnMap<number, PendingLoad>()
   /** The open loads that run here without the primary. */
-  readonly #local = new BusyMap<string, PendingLoad>()
+  readonly #local = new HighChurnMap<string, PendingLoad>()
 
   get size(): number {
     return this.#leasedLoads.size

@@ -1,6 +1,6 @@
 /**
  * The keys of this primary that other members hold near copies of: who holds each one, and how often it is read.
- * `holders.ts` uses the first to send invalidations, and the second tells a refill which keys are popular.
+ * `read-lease-manager.ts` uses the first to send invalidations, and the second tells a refill which keys are popular.
  *
  * A key leaves the table when the memory budget has no room for it, or when nobody has read it for as long as a copy can
  * last. So a copy that was fetched and never read costs its primary nothing after that time.

@@ -1,8 +1,8 @@
 /**
  * Writes and clears that are made, and wait until the holders of near copies have heard of them (near-cache.md N3). A
- * confirmation ends a wait at once. `holders.ts` calls `check` for everything that depends on the time.
+ * confirmation ends a wait at once. `read-lease-manager.ts` calls `check` for everything that depends on the time.
  */
-import { BusyMap } from '../../base/busy-map.ts'
+import { HighChurnMap } from '../../base/high-churn-map.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import type { Invalidation } from './read-lease.ts'
@@ -27,7 +27,7 @@ interface Wait {
 
 export class HolderWaits {
   readonly #deps: Pick<Context, 'clock' | 'stats'>
-  readonly #waits = new BusyMap<Wait, Wait>()
+  readonly #waits = new HighChurnMap<Wait, Wait>()
 
   constructor(deps: Pick<Context, 'clock' | 'stats'>) {
     this.#deps = deps

@@ -12,7 +12,7 @@
 import { inThisContext } from '../../base/async.ts'
 import { getOrMake } from '../../base/get-or-make.ts'
 import type { Cancel } from '../../base/ports/runtime.ts'
-import { RisingMap } from '../../base/rising-map.ts'
+import { SequenceMap } from '../../base/sequence-map.ts'
 import type { Runtime } from '../../cluster/rpc/runtime.ts'
 import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
 import type { CallOutcome } from './circuit-breaker.ts'
@@ -118,8 +118,8 @@ class Gate {
   definition: CacheDefinition
   readonly #deps: GateDeps
   // A `Set` finds its first entry by passing over all deleted ones. That is slow for a long queue.
-  readonly #users = new RisingMap<QueuedCall>()
-  readonly #refreshes = new RisingMap<QueuedCall>()
+  readonly #users = new SequenceMap<QueuedCall>()
+  readonly #refreshes = new SequenceMap<QueuedCall>()
   #arrivals = 0
   running = 0
   /** Calls that run without a permit. */
@@ -187,11 +187,11 @@ class Gate {
     })
   }
 
-  #laneOf(urgency: Urgency): RisingMap<QueuedCall> {
+  #laneOf(urgency: Urgency): SequenceMap<QueuedCall> {
     return urgency === 'user' ? this.#users : this.#refreshes
   }
 
-  #append(call: QueuedCall, lane: RisingMap<QueuedCall>): void {
+  #append(call: QueuedCall, lane: SequenceMap<QueuedCall>): void {
     call.number = ++this.#arrivals
     lane.set(call.number, call)
   }
@@ -269,7 +269,7 @@ class Gate {
   }
 }
 
-function shift(lane: RisingMap<QueuedCall>): QueuedCall | undefined {
+function shift(lane: SequenceMap<QueuedCall>): QueuedCall | undefined {
   const call = lane.first === undefined ? undefined : lane.get(lane.first)
   if (call !== undefined) lane.delete(call.number)
   return call

@@ -15,11 +15,11 @@
  */
 
 import { LRUCache } from 'lru-cache'
-import { BusyMap } from '../../base/busy-map.ts'
 import { getOrMake } from '../../base/get-or-make.ts'
+import { HighChurnMap } from '../../base/high-churn-map.ts'
 import type { Cancel } from '../../base/ports/runtime.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
-import { RisingMap } from '../../base/rising-map.ts'
+import { SequenceMap } from '../../base/sequence-map.ts'
 import type { CallFailed, Slowness } from '../../cluster/rpc/client.ts'
 import type { MessageOf, Reply } from '../../cluster/rpc/messages.ts'
 import type { Respond } from '../../cluster/rpc/server.ts'
@@ -51,7 +51,7 @@ export type OriginPermitsDeps = Pick<
 export class OriginPermits {
   readonly #deps: OriginPermitsDeps
   /** The caches whose permits this member hands out, or has handed out before. */
-  readonly #coordinated = new LRUCache<string, Coordinator>({ maxSize: NAMESPACES_MAX, sizeCalculation: () => 1 })
+  readonly #coordinated = new LRUCache<string, PermitCoordinator>({ maxSize: NAMESPACES_MAX, sizeCalculation: () => 1 })
 
   constructor(deps: OriginPermitsDeps) {
     this.#deps = deps
@@ -115,7 +115,7 @@ export class OriginPermits {
   }
 
   #serve(peer: PeerId, { namespace, ...terms }: MessageOf<'askPermit'>, respond: Respond): Cancel {
-    return getOrMake(this.#coordinated, namespace, () => new Coordinator(this.#deps)).ask(peer, terms, respond)
+    return getOrMake(this.#coordinated, namespace, () => new PermitCoordinator(this.#deps)).ask(peer, terms, respond)
   }
 
   #over(peer: PeerId, { namespace, permit, outcome }: MessageOf<'permitOver'>): void {
@@ -132,7 +132,7 @@ export function permitAfter(last: number): number {
   return (last % (2 ** 32 - 1)) + 1
 }
 
-interface Question {
+interface PermitRequest {
   readonly peer: PeerId
   readonly respond: Respond
   readonly untilMs: number
@@ -145,12 +145,12 @@ interface HeldPermit {
 }
 
 /** The permits of one cache, in the member that hands them out. */
-class Coordinator {
+class PermitCoordinator {
   readonly #deps: Pick<OriginPermitsDeps, 'clock' | 'stats' | 'topology'>
   readonly #breaker = new CircuitBreaker()
-  readonly #held = new BusyMap<number, HeldPermit>()
+  readonly #held = new HighChurnMap<number, HeldPermit>()
   /** Each member asks for `loadConcurrency` permits at most. */
-  readonly #line = new RisingMap<Question>()
+  readonly #line = new SequenceMap<PermitRequest>()
   #arrivals = 0
   /** During a deploy the options may differ. The latest count. */
   #terms: PermitTerms = { loadConcurrency: 0, breakerFailures: 0, breakerOpenMs: 0, lifeMs: 0 }
@@ -204,7 +204,7 @@ class Coordinator {
     for (let number = this.#line.first; number !== undefined; number = this.#line.first) {
       const retryAfterMs = this.#breaker.retryAfterMs(this.#terms, nowMs)
       if (retryAfterMs === 0 && this.#held.size >= permits) return
-      const asking = this.#line.get(number) as Question
+      const asking = this.#line.get(number) as PermitRequest
       this.#line.delete(number)
       let permit = 0
       // The call behind a question waits only for `loadTimeout`. With a longer line, a single call would never get a permit.

@@ -15,7 +15,7 @@ import type { Context } from '../../cluster/topology/context.ts'
 import type { Replicator } from '../../replication/replicator.ts'
 import { freshUntil } from '../../store/lifetime.ts'
 import type { Store } from '../../store/store.ts'
-import { isGoodEnough, storedReply } from '../loading/load-results.ts'
+import { isGoodEnough, storedReply } from '../loading/load-result-handler.ts'
 import type { Primary } from './primary.ts'
 
 export interface BackupReadHandlerDeps extends Pick<Context, 'meshClock' | 'server'> {

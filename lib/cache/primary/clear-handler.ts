@@ -2,7 +2,7 @@
  * Clears a cache, a part of it, or some tags at this member (deletes.md T4). A clear has a stamp, so it may arrive twice.
  *
  *   clear      ─▶ a range tombstone: older records are dead, and a running load finds it when it completes (loads.md F3)
- *   soft clear ─▶ tell running loads ─▶ a soft delete for each key (`soft-clears.ts`) ─▶ reply after the last one
+ *   soft clear ─▶ tell running loads ─▶ a soft delete for each key (`soft-clear-runner.ts`) ─▶ reply after the last one
  *
  * The reply waits for the holders of near copies that this member has told of the clear (near-cache.md N3).
  *
@@ -27,15 +27,15 @@ import { sendsValues } from '../../store/region-mode.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import type { LoadBackoffs } from '../loading/back-off.ts'
-import type { Holders } from '../near-cache/holders.ts'
+import type { ReadLeaseManager } from '../near-cache/read-lease-manager.ts'
 import type { Primary } from './primary.ts'
 import { SYNCING_MS_MAX } from './scan-handler.ts'
-import { SoftClears } from './soft-clears.ts'
+import { SoftClearRunner } from './soft-clear-runner.ts'
 
 export interface ClearHandlerDeps extends Pick<Context, 'clock' | 'meshClock' | 'server' | 'stats' | 'topology'> {
   readonly primary: Pick<Primary, 'removeInVersion' | 'loads' | 'derived'>
   readonly partitions: Pick<Replicator, 'isSyncing' | 'whenReady' | 'confirm'>
-  readonly holders: Pick<Holders, 'unconfirmedIn' | 'afterConfirmed'>
+  readonly holders: Pick<ReadLeaseManager, 'unconfirmedIn' | 'afterConfirmed'>
   readonly loadBackoffs: Pick<LoadBackoffs, 'cleared'>
   readonly store: Pick<Store, 'addRangeTombstone' | 'namesIn' | 'countOf' | 'record' | 'lastPosition'>
 }
@@ -53,11 +53,11 @@ export class ClearHandler {
   /** A soft clear begins. The store does not get this tombstone, but it tells which values are old. */
   readonly softened = new Signal<RangeTombstone>()
   readonly #deps: ClearHandlerDeps
-  readonly #softClears: SoftClears
+  readonly #softClears: SoftClearRunner
 
   constructor(deps: ClearHandlerDeps) {
     this.#deps = deps
-    this.#softClears = new SoftClears({ ...deps, soften: record => this.#remove(record, true) })
+    this.#softClears = new SoftClearRunner({ ...deps, soften: record => this.#remove(record, true) })
     deps.server.handle('clear', (_, clear, respond) => {
       if (clear.stamp === 0) this.#firstRound(clear, respond)
       else if (clear.soft) this.#soften(clear, this.#afterHolders(clear, respond))

@@ -38,8 +38,8 @@ import { type DedupTable, hasChangedKey } from '../../replication/dedup-table.ts
 import type { Replicator } from '../../replication/replicator.ts'
 import type { Confirmed } from '../../replication/write-acks.ts'
 import type { Store } from '../../store/store.ts'
-import type { Holders } from '../near-cache/holders.ts'
 import type { Invalidation } from '../near-cache/read-lease.ts'
+import type { ReadLeaseManager } from '../near-cache/read-lease-manager.ts'
 import { type ChangeQueue, type ChangeRules, isDeleteInEffect, isEndedWrite } from './change-applier.ts'
 import type { Primary } from './primary.ts'
 import { notPrimary } from './read-handler.ts'
@@ -55,7 +55,7 @@ export interface WriteHandlerDeps
   extends Pick<Context, 'meshClock' | 'outbox' | 'server' | 'stats' | 'topology' | 'versions'> {
   readonly primary: Pick<Primary, 'perform' | 'changes'>
   readonly dedupTable: DedupTable
-  readonly holders: Pick<Holders, 'isFree' | 'unconfirmedOf' | 'afterConfirmed'>
+  readonly holders: Pick<ReadLeaseManager, 'isFree' | 'unconfirmedOf' | 'afterConfirmed'>
   readonly store: Pick<Store, 'stampOf' | 'lastPosition'>
   readonly partitions: Pick<Replicator, 'isSyncing' | 'isCaughtUp' | 'whenReady' | 'confirm'>
   readonly changeRules: readonly ChangeRules[]
@@ -79,7 +79,7 @@ export class WriteHandler {
   }
 
   #handleAll(peer: PeerId, { changes }: MessageOf<'change'>, respond: Respond): void {
-    const answers = new Answers(changes.length, respond)
+    const answers = new ReplyBatch(changes.length, respond)
     const queue = this.#deps.changeRules.find(rules => rules.queue !== undefined)?.queue
     changes.forEach((signed, place) => {
       const onAnswer: OnAnswer = reply => answers.add(place, reply)
@@ -244,7 +244,7 @@ export class WriteHandler {
 }
 
 /** The answers to a request. Those of one turn share a message, unless they are large. Some may take longer. */
-class Answers {
+class ReplyBatch {
   readonly #respond: Respond
   #open: number
   #replies: MessageOf<'changed'>['replies'][number][] = []

@@ -10,12 +10,12 @@
 import { within } from '../../base/async.ts'
 import type { DiscoverySource } from '../../base/ports/discovery.ts'
 import type { Cancel } from '../../base/ports/runtime.ts'
-import { type Address, NoAnswer, type PeerId, type Transport } from '../../base/ports/transport.ts'
+import { type Address, ConnectTimeout, type PeerId, type Transport } from '../../base/ports/transport.ts'
 import { errorText } from '../../base/thrown.ts'
 import type { Runtime } from '../rpc/runtime.ts'
 import { AloneWarning } from './alone-warning.ts'
 import { KnownAddresses } from './known-addresses.ts'
-import { Refusals, refusalsIn } from './refusals.ts'
+import { RefusalTracker, refusalsIn } from './refusal-tracker.ts'
 import { expandEach, FIND_MS_MAX, findInTime } from './sources.ts'
 
 /** Rounds are frequent while the mesh forms, and rare later. */
@@ -50,7 +50,7 @@ export class Discovery {
   mayOthersExist = true
   readonly #deps: DiscoveryDeps
   readonly #aloneWarning: AloneWarning
-  readonly #refusals = new Refusals()
+  readonly #refusals = new RefusalTracker()
   readonly #stopped = new AbortController()
   #own: readonly Address[] = []
   /** The last answer of each source. Without it, a failure of DNS would admit a process that all others refuse. */
@@ -69,7 +69,7 @@ export class Discovery {
     this.#aloneWarning = new AloneWarning(deps)
   }
 
-  /** See `Refusals`. */
+  /** See `RefusalTracker`. */
   get refusedBy(): number {
     return this.#refusals.count
   }
@@ -146,7 +146,7 @@ export class Discovery {
     )
     if (this.#stopped.signal.aborted) return
     const { named } = this
-    const hasNoAnswer = [...failed.values()].some(error => error instanceof NoAnswer)
+    const hasNoAnswer = [...failed.values()].some(error => error instanceof ConnectTimeout)
     const mayOthersExist = isAnnouncing || found.includes(undefined) || hasNoAnswer
     // A new link may be reported one turn after its dial has completed.
     clock.defer(() => {

@@ -32,7 +32,7 @@ const TOO_SLOW = `it gave no answer within ${FIND_MS_MAX / 1_000} s`
 export function seeds(addresses: readonly string[] | string | undefined): DiscoverySource {
   const given = listOf(addresses)
   const all = given.flatMap(expandRange)
-  // A range stays one string here, because it may belong to several meshes (`refusals.ts`).
+  // A range stays one string here, because it may belong to several meshes (`refusal-tracker.ts`).
   return remakeable({ name: 'seeds', addresses: all, find: () => given }, 'seeds', given)
 }
 

@@ -6,7 +6,7 @@
  *        others are asked      one of them hears it:    suspect      dead
  *        whether they hear it  a relay makes a new link (nobody hears it)
  *
- * After 1.5 s the peer is dialled too, in case only its connection is broken (`reconnect.ts`).
+ * After 1.5 s the peer is dialled too, in case only its connection is broken (`reconnector.ts`).
  *
  * A suspect counts for nothing until it answers. A process that was paused for 2.5 s distrusts itself too, so it stops
  * before others take its place. One exception makes a crash short: if the host of the peer refuses a connection, its
@@ -18,7 +18,7 @@
  * randomness, some member always pings the dead one, and the ones that it asks ping it too.
  *
  * The time in which this process was paused does not count, because answers may lie unread in its sockets. A starved
- * process adds a grace to all times but that of the suspect (`starvation.ts`).
+ * process adds a grace to all times but that of the suspect (`starvation-detector.ts`).
  */
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { MemberTable } from './member-table.ts'

@@ -62,7 +62,7 @@ export class MemberTable {
   readonly #departedSinceMs = new Map<PeerId, number>()
   /** The end of the last stall that was long enough for others to declare this member dead. */
   stallEndedAtMs = Number.NEGATIVE_INFINITY
-  /** Peers get so much more time for each answer, because this process is starved (`starvation.ts`). Usually 0. */
+  /** Peers get so much more time for each answer, because this process is starved (`starvation-detector.ts`). Usually 0. */
   graceMs = 0
   /**
    * The highest incarnations that were reported to the driver: one that was declared dead, and one that refuted a

@@ -8,7 +8,7 @@ import { MeshError } from '../../base/errors.ts'
 import { BusyWarning } from '../../base/observe/busy-warning.ts'
 import type { DiscoverySource } from '../../base/ports/discovery.ts'
 import type { Cancel } from '../../base/ports/runtime.ts'
-import { type Address, NobodyListens, type PeerId, type Transport } from '../../base/ports/transport.ts'
+import { type Address, ConnectionRefused, type PeerId, type Transport } from '../../base/ports/transport.ts'
 import { Signal } from '../../base/signal.ts'
 import { errorText } from '../../base/thrown.ts'
 import { Discovery } from '../discovery/discovery.ts'
@@ -18,12 +18,12 @@ import type { Links } from '../rpc/links.ts'
 import { MEMBERSHIP_MESSAGES, type MemberGossip, type MessageOf, memberGossip } from '../rpc/messages.ts'
 import type { Outbox } from '../rpc/outbox.ts'
 import type { Runtime } from '../rpc/runtime.ts'
+import { ConditionWaiter, type WaitOptions } from './condition-waiter.ts'
 import { type Effect, REFUTE_MS_MAX } from './member-table.ts'
 import { LEASE_MS } from './peer-state.ts'
-import { type MembershipEvent, type Protocol, TICK_EVERY_MS } from './protocol.ts'
-import { Starvation } from './starvation.ts'
+import { type MembershipEvent, type MembershipProtocol, TICK_EVERY_MS } from './protocol.ts'
+import { StarvationDetector } from './starvation-detector.ts'
 import type { MemberRecord, View } from './view.ts'
-import { type WaitOptions, Waits } from './waits.ts'
 
 /** After its announcement, a member waits at most this long for the others. So the whole join takes at most 10 s. */
 const JOIN_MS_MAX = 8_000
@@ -54,7 +54,7 @@ export class Membership {
   readonly certain = new Signal<{ readonly isLeftBehind: boolean }>()
   /** The latest view. */
   view: View
-  /** See `Protocol.certainUntilMs`. */
+  /** See `MembershipProtocol.certainUntilMs`. */
   certainUntilMs = Number.POSITIVE_INFINITY
   /**
    * The wall clock at the last tick, or Infinity before the start. It goes on while a machine sleeps, and the monotonic
@@ -66,11 +66,11 @@ export class Membership {
   /** The member in the thread of this process. A process with nobody else is alone (`thread: true`). */
   companion: PeerId | undefined
   /** Answers questions about peers. Only this class steps it. */
-  readonly peers: Omit<Protocol, 'step'>
+  readonly peers: Omit<MembershipProtocol, 'step'>
   /** Only this class starts and stops it. */
   readonly discovery: Discovery
   readonly #deps: MembershipDeps
-  readonly #protocol: Protocol
+  readonly #protocol: MembershipProtocol
   readonly #gossip: Gossip<MemberGossip>
   #hasJoined = false
   /** The latest running dial to each member. */
@@ -80,13 +80,13 @@ export class Membership {
   /** View syncs that callers wait for. */
   readonly #runningSyncs = new Map<PeerId, { readonly promise: Promise<void>; readonly resolve: () => void }>()
   readonly #busyWarning: BusyWarning
-  readonly #starvation = new Starvation()
+  readonly #starvation = new StarvationDetector()
   readonly #stopped = new AbortController()
-  readonly #waits: Waits
+  readonly #waits: ConditionWaiter
   #unsubscribe: Cancel = () => {}
   #disarmTick: Cancel = () => {}
 
-  constructor(deps: MembershipDeps, protocol: Protocol) {
+  constructor(deps: MembershipDeps, protocol: MembershipProtocol) {
     this.#deps = deps
     this.#protocol = protocol
     this.peers = protocol
@@ -101,7 +101,7 @@ export class Membership {
     })
     this.#busyWarning = new BusyWarning(deps.log)
     this.#gossip = new Gossip('members', memberGossip, deps)
-    this.#waits = new Waits(deps.clock, this.#stopped.signal)
+    this.#waits = new ConditionWaiter(deps.clock, this.#stopped.signal)
     deps.links.listen(MEMBERSHIP_MESSAGES, (peer, message) => this.#step({ type: 'message', peer, message }))
     deps.links.viewHashReceived.on(({ peer, viewHash }) => this.#step({ type: 'viewHash', peer, viewHash }))
   }
@@ -188,7 +188,7 @@ export class Membership {
     this.#step({ type: 'unanswered', peer })
   }
 
-  /** See `Starvation.deathDelayMs`. */
+  /** See `StarvationDetector.deathDelayMs`. */
   get deathDelayMs(): number {
     return this.#starvation.deathDelayMs(this.#deps.clock.monotonic())
   }
@@ -372,7 +372,7 @@ export class Membership {
         foundOther = true
       } catch (error) {
         failed.set(address, errorText(error))
-        hasExited &&= error instanceof NobodyListens
+        hasExited &&= error instanceof ConnectionRefused
         this.#deps.log.debug({ peer, address, reason: errorText(error) }, 'dial failed')
       }
     }

@@ -16,7 +16,7 @@ import { type MemberFields, type MembershipMessage, UPDATES_MAX } from '../rpc/m
 import { FailureDetector } from './failure-detector.ts'
 import { type Effect, MemberTable } from './member-table.ts'
 import { LEASE_MS, type PeerState } from './peer-state.ts'
-import { Reconnects } from './reconnect.ts'
+import { Reconnector } from './reconnector.ts'
 import { canMeet, type MemberRecord, type View } from './view.ts'
 import { ViewSync } from './view-sync.ts'
 
@@ -54,15 +54,15 @@ export type MembershipEvent =
   | { type: 'dialAnswered'; peer: PeerId }
   /** A caller waits until the views of this member and the peer are equal. */
   | { type: 'syncView'; peer: PeerId }
-  /** `awaited`: a caller waits until other members hold the same view. `graceMs`: see `starvation.ts`. */
+  /** `awaited`: a caller waits until other members hold the same view. `graceMs`: see `starvation-detector.ts`. */
   | { type: 'tick'; awaited: boolean; graceMs: number }
   | { type: 'leave'; hasHandedOver: boolean }
   /** The last tick is `LEASE_MS` ago by the wall clock. The monotonic clock does not show a sleep of the machine. */
   | { type: 'lapsed' }
 
-export class Protocol {
+export class MembershipProtocol {
   readonly #memberTable: MemberTable
-  readonly #reconnects: Reconnects
+  readonly #reconnects: Reconnector
   readonly #failureDetector: FailureDetector
   readonly #viewSync: ViewSync
   readonly #minMembers: number
@@ -72,7 +72,7 @@ export class Protocol {
 
   constructor(deps: { self: MemberRecord; random: Random; stats: Stats; nowMs: number; minMembers: number }) {
     this.#memberTable = new MemberTable(deps.self, deps.random, deps.stats)
-    this.#reconnects = new Reconnects(this.#memberTable)
+    this.#reconnects = new Reconnector(this.#memberTable)
     this.#failureDetector = new FailureDetector(this.#memberTable, deps.minMembers > 1)
     this.#viewSync = new ViewSync(this.#memberTable)
     this.#minMembers = deps.minMembers
@@ -129,7 +129,7 @@ export class Protocol {
     return heard
   }
 
-  /** See `starvation.ts`. */
+  /** See `starvation-detector.ts`. */
   get isStarved(): boolean {
     return this.#memberTable.graceMs > 0
   }

@@ -17,10 +17,10 @@ import { type Durations, Histogram } from '../../base/observe/durations.ts'
 import type { Cancel, Clock } from '../../base/ports/runtime.ts'
 import type { TraceContext, Tracing } from '../../base/ports/tracing.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
-import { RisingMap } from '../../base/rising-map.ts'
+import { SequenceMap } from '../../base/sequence-map.ts'
 import { Signal } from '../../base/signal.ts'
 import { CallCapacity } from './call-capacity.ts'
-import { Deadlines, Wait } from './deadlines.ts'
+import { DeadlineEntry, DeadlineQueue } from './deadlines.ts'
 import { type MessageOf, type Reply, type Request, TRACEPARENT_MAX } from './messages.ts'
 import type { Departure, Outbox } from './outbox.ts'
 import type { Runtime } from './runtime.ts'
@@ -108,17 +108,17 @@ export class RpcClient {
   /** A request to this peer is about to be posted. A listener may post earlier ones before it. */
   readonly requesting = new Signal<PeerId>()
   readonly #deps: RpcClientDeps
-  readonly #openCalls = new RisingMap<OpenCall>()
+  readonly #openCalls = new SequenceMap<OpenCall>()
   /** Peers with a link. */
   readonly #latencies = new Map<PeerId, PeerLatency>()
-  readonly #deadlines: Deadlines<OpenCall>
+  readonly #deadlines: DeadlineQueue<OpenCall>
   #firstLinkAtMs = 0
   #lastId = 0
   readonly #durations = new Map<Request['type'], Histogram>()
 
   constructor(deps: RpcClientDeps) {
     this.#deps = deps
-    this.#deadlines = new Deadlines(deps.clock, call => this.#deadlineReached(call))
+    this.#deadlines = new DeadlineQueue(deps.clock, call => this.#deadlineReached(call))
   }
 
   ask(peer: PeerId, request: Request, terms: RpcOptions): Promise<Reply | CallFailed> {
@@ -337,7 +337,7 @@ function isPartOf({ type }: OpenCall, reply: Reply): reply is Part {
 const NOT_SENT: Departure = { sent: false }
 
 /** A call under way. */
-export class OpenCall extends Wait {
+export class OpenCall extends DeadlineEntry {
   readonly id: number
   readonly peer: PeerId
   readonly type: Request['type']

@@ -12,7 +12,7 @@ import type { Cancel, Clock } from '../../base/ports/runtime.ts'
 /** Empty queues that may stay until their timer fires. Beyond that, an empty queue is removed at once. */
 const IDLE_QUEUES_MAX = 8
 
-export class Deadlines<W extends Wait> {
+export class DeadlineQueue<W extends DeadlineEntry> {
   readonly #clock: Clock
   readonly #onDue: (wait: W) => void
   /** By timeout in milliseconds. */
@@ -95,17 +95,17 @@ export class Deadlines<W extends Wait> {
 }
 
 /** Something with a deadline, and its place in a queue. Classes that wait extend it. */
-export class Wait {
+export class DeadlineEntry {
   dueMs = 0
   queue: Queue | undefined
-  previous: Wait | undefined
-  next: Wait | undefined
+  previous: DeadlineEntry | undefined
+  next: DeadlineEntry | undefined
 }
 
 /** A linked list of waits with the same timeout. */
 interface Queue {
   readonly timeoutMs: number
-  first: Wait | undefined
-  last: Wait | undefined
+  first: DeadlineEntry | undefined
+  last: DeadlineEntry | undefined
   cancelTimer: Cancel | undefined
 }

@@ -13,7 +13,7 @@
  * may join it (requests.md Q5). If a call fails before that, the peer cannot have seen it.
  */
 
-import { release, SpareMemory } from '../../base/memory.ts'
+import { BlockPool, release } from '../../base/memory.ts'
 import type { ThrottledLog } from '../../base/observe/log.ts'
 import { FRAME_BYTES_MAX, type Lane, type PeerId, type Transport } from '../../base/ports/transport.ts'
 import type { MeshClock } from '../../store/version.ts'
@@ -61,7 +61,7 @@ export class Outbox {
   readonly #deps: OutboxDeps
   readonly #lanes = new Map<PeerId, PeerLanes>()
   /** Each member has its own. Simulated members write at the same moment, and would use up a common one. */
-  readonly #memory = new SpareMemory()
+  readonly #memory = new BlockPool()
   /** Peers with messages of this turn. */
   #peersToFlush: PeerLanes[] = []
   #queuedBytes = 0

@@ -10,7 +10,7 @@
  * comes from the other side of a split (membership.md M5).
  */
 
-import { BusyMap } from '../../base/busy-map.ts'
+import { HighChurnMap } from '../../base/high-churn-map.ts'
 import type { Cancel } from '../../base/ports/runtime.ts'
 import type { Tracing } from '../../base/ports/tracing.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
@@ -48,7 +48,7 @@ const OVERLOADED = { type: 'overloaded' } as const
 export class RpcServer {
   readonly #deps: RpcServerDeps
   readonly #handlers = new Map<string, Handler<never>>()
-  readonly #open = new Map<PeerId, BusyMap<number, Cancel>>()
+  readonly #open = new Map<PeerId, HighChurnMap<number, Cancel>>()
   /** Requests that wait until this member trusts its view. That takes 3 s at most (membership.md M6). */
   readonly #held = new Waiters()
   /** The trace of the next request of a peer. */
@@ -105,8 +105,8 @@ export class RpcServer {
     return last
   }
 
-  #firstOf(peer: PeerId): BusyMap<number, Cancel> {
-    const open = new BusyMap<number, Cancel>()
+  #firstOf(peer: PeerId): HighChurnMap<number, Cancel> {
+    const open = new HighChurnMap<number, Cancel>()
     this.#open.set(peer, open)
     return open
   }

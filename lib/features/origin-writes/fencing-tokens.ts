@@ -26,7 +26,7 @@
  * Not promised: the order in an origin that still runs an old `writer` call. Its time may be over, or its caller dead.
  */
 import { LRUCache } from 'lru-cache'
-import { BusyMap } from '../../base/busy-map.ts'
+import { HighChurnMap } from '../../base/high-churn-map.ts'
 import type { Cancel } from '../../base/ports/runtime.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { MessageOf } from '../../cluster/rpc/messages.ts'
@@ -59,7 +59,7 @@ export interface FencingTokensDeps extends Pick<Context, 'self' | 'clock' | 'ran
 
 export class FencingTokens {
   readonly #deps: FencingTokensDeps
-  readonly #byKey = new BusyMap<string, KeyTokens>()
+  readonly #byKey = new HighChurnMap<string, KeyTokens>()
   /** An issuer that has hung gets its keys back. Without these notices, its tokens would block them. */
   readonly #unsent: (readonly [PeerId, MessageOf<'tokenOver'>])[] = []
   /** Until then, comparisons wait for a refused `set` or `delete` of the key. */

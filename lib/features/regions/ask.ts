@@ -2,7 +2,7 @@
 import { NO_TAGS } from '../../base/codec/tags.ts'
 import type { Cancel } from '../../base/ports/runtime.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
-import type { LoadResult } from '../../cache/loading/run-loader.ts'
+import type { LoadResult } from '../../cache/loading/load-result.ts'
 import type { Primary } from '../../cache/primary/primary.ts'
 import { CallFailed } from '../../cluster/rpc/client.ts'
 import type { MessageOf, Reply } from '../../cluster/rpc/messages.ts'

@@ -10,7 +10,7 @@
 import { within } from '../../base/async.ts'
 import type { DiscoverySource } from '../../base/ports/discovery.ts'
 import type { Cancel } from '../../base/ports/runtime.ts'
-import { type Address, NobodyListens, type PeerId, type Transport } from '../../base/ports/transport.ts'
+import { type Address, ConnectionRefused, type PeerId, type Transport } from '../../base/ports/transport.ts'
 import { errorText } from '../../base/thrown.ts'
 import { expandEach, findInTime } from '../../cluster/discovery/sources.ts'
 import type { Context } from '../../cluster/topology/context.ts'
@@ -134,7 +134,7 @@ export class Contacts {
           this.#failures.set(region, `${address}: ${errorText(err)}`)
           log.debug({ err, region }, 'this member has no link to another region')
           // The first search goes on after any failure. Later ones only skip free ports, of which a range has many.
-          return !isFirst && !(err instanceof NobodyListens)
+          return !isFirst && !(err instanceof ConnectionRefused)
         }
       )
       if (await (isFirst ? within(clock, NEXT_DIAL_MS, isOver) : isOver)) return

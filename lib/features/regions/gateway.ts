@@ -5,7 +5,7 @@
  */
 
 import type { PeerId } from '../../base/ports/transport.ts'
-import type { Holders } from '../../cache/near-cache/holders.ts'
+import type { ReadLeaseManager } from '../../cache/near-cache/read-lease-manager.ts'
 import { PARTITIONS } from '../../cluster/placement/hash.ts'
 import type { MessageOf } from '../../cluster/rpc/messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
@@ -29,7 +29,7 @@ export interface GatewayDeps extends AnswerDeps, Pick<Context, 'links' | 'timeou
   readonly store: Pick<Store, 'namesIn' | 'lastPosition'>
   readonly partitions: Pick<Replicator, 'isCaughtUp' | 'confirm' | 'spreadTombstones'>
   readonly changes: ForeignChanges
-  readonly holders: Pick<Holders, 'unconfirmedOf' | 'afterConfirmed'>
+  readonly holders: Pick<ReadLeaseManager, 'unconfirmedOf' | 'afterConfirmed'>
   /** Whether this region has heard of all changes in the others, except for one of them. */
   readonly knowsAllBut: (region: string | undefined) => boolean
 }

@@ -14,7 +14,7 @@
  */
 import { ByteReader, ByteWriter } from '../../base/bytes.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
-import type { HolderMessage } from '../../cache/near-cache/holder-routes.ts'
+import type { HolderMessage } from '../../cache/near-cache/holder-router.ts'
 import { anyOf, peerText, type ValueOf } from '../../cluster/rpc/fields.ts'
 import { NEAR_LAYOUTS } from '../../cluster/rpc/near-messages.ts'
 import type { Modules } from '../../member/build-member.ts'

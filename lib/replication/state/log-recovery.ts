@@ -6,7 +6,7 @@
  *
  *   all have answered ─▶ choose a log ─▶ copy it, unless it is the own one ─▶ begin the epoch ─▶ merge each other log
  *
- * A member that answers later is merged in the same way. Then `followers.ts` gives it its role.
+ * A member that answers later is merged in the same way. Then `progress-tracker.ts` gives it its role.
  */
 import type { PeerId } from '../../base/ports/transport.ts'
 import {
@@ -21,7 +21,6 @@ import {
   NOTHING_PURGED,
   type PurgeMark
 } from './entries.ts'
-import type { Followers, Primary, ReplicaProgress } from './followers.ts'
 import {
   begunApart,
   type Epoch,
@@ -38,11 +37,12 @@ import {
   reached
 } from './history.ts'
 import type { LocalLog } from './local-log.ts'
+import type { Primary, ProgressTracker, ReplicaProgress } from './progress-tracker.ts'
 import { joined, purgedSince } from './purge-marks.ts'
 
 /** The parts of `Partition` that this file uses. An import of that class would be a cycle. */
 export interface NewPrimary extends Primary {
-  readonly followers: Followers<Primary>
+  readonly followers: ProgressTracker<Primary>
   readonly isDoubted: boolean
   begin(lacked: number): number
   changed(record: Entry['record']): void
@@ -83,7 +83,7 @@ export class LogRecovery<P extends NewPrimary> {
   #epochBefore = NO_EPOCH
   readonly #primary: P
   readonly #own: LocalLog
-  readonly #followers: Followers<Primary>
+  readonly #followers: ProgressTracker<Primary>
   readonly #deps: LogRecoveryDeps<P>
 
   constructor(primary: P, deps: LogRecoveryDeps<P>) {

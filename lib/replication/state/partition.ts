@@ -15,7 +15,7 @@
  *
  *   `local-log.ts`        how far the log has come here, and what it lacks
  *   `log-recovery.ts`     how a new primary makes one log of those of all members
- *   `followers.ts`      what the primary sends to each other member after that
+ *   `progress-tracker.ts`      what the primary sends to each other member after that
  *   `purge-marks.ts`    the records that must not come back
  *
  * The files of this folder do no I/O and know no time. `replicator.ts` carries the messages.
@@ -24,13 +24,13 @@
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { Purge } from '../../store/memory-limit.ts'
 import type { Entry, LogState, LostRecord, Part, PurgeMark, Receipt } from './entries.ts'
-import { Followers, type FollowersDeps, type ReplicaProgress } from './followers.ts'
 import { type Epoch, isBefore, isSameEpoch, lastEpoch, type NewEpoch, NO_EPOCH } from './history.ts'
 import { LocalLog, type LocalLogDeps } from './local-log.ts'
 import { LogRecovery, type LogRecoveryDeps } from './log-recovery.ts'
+import { ProgressTracker, type ProgressTrackerDeps, type ReplicaProgress } from './progress-tracker.ts'
 import { purgeMarkOf } from './purge-marks.ts'
 
-export type PartitionDeps = FollowersDeps<Partition> &
+export type PartitionDeps = ProgressTrackerDeps<Partition> &
   LogRecoveryDeps<Partition> &
   LocalLogDeps & { readonly self: PeerId }
 
@@ -53,7 +53,7 @@ export class Partition {
   /** The last own epoch. */
   epoch: NewEpoch = NO_NEW_EPOCH
   readonly log: LocalLog
-  readonly followers: Followers<Partition>
+  readonly followers: ProgressTracker<Partition>
   #otherLogs: LogRecovery<Partition> | undefined
   #handedOver: Epoch | undefined
   readonly #deps: PartitionDeps
@@ -62,7 +62,7 @@ export class Partition {
     this.number = number
     this.#deps = deps
     this.log = new LocalLog(number, deps)
-    this.followers = new Followers<Partition>(this, deps)
+    this.followers = new ProgressTracker<Partition>(this, deps)
   }
 
   /** Made on demand, because a member of a large mesh never takes most partitions. */

@@ -27,13 +27,13 @@ const EDITS: readonly Edit[] = [
     'export const MESSAGE_TYPES',
     "Object.assign(LAYOUTS, { greet: {}, greeted: { words: text(9, 'words') } });\nexport const MESSAGE_TYPES"
   ],
-  ['cache/client/member-reports.js', "type: 'reported', json }", "type: 'reported', json, release: '1.1' }"],
+  ['cache/client/metrics-collector.js', "type: 'reported', json }", "type: 'reported', json, release: '1.1' }"],
   [
-    'cache/client/member-reports.js',
+    'cache/client/metrics-collector.js',
     "deps.server.answer('report',",
     "deps.server.answer('greet', () => ({ type: 'greeted', words: 'hello' }));\n deps.server.answer('report',"
   ],
-  ['cache/client/member-reports.js', "return reply.type === 'reported' ? reportOf(reply.json) : undefined;", REPORT],
+  ['cache/client/metrics-collector.js', "return reply.type === 'reported' ? reportOf(reply.json) : undefined;", REPORT],
   // Most keys get another primary.
   ['cluster/topology/partition-map.js', '#tableOf(placed, known) {', PLACEMENT],
   // The next table has the new rule when the last old member begins to leave. So the records move first (replication.md P5).

@@ -1,7 +1,7 @@
 /** The data thread confirms the invalidations of its application (near-cache.md N8). All gossip is lost. */
 import { describe, expect, it, vi } from 'vitest'
 import type { Cache } from '../../../lib/api/cache.ts'
-import { NearCaches } from '../../../lib/cache/near-cache/near-caches.ts'
+import { NearCacheManager } from '../../../lib/cache/near-cache/near-cache-manager.ts'
 import type { LocalMember } from '../../../lib/member/local-member.ts'
 import { type Cluster, cluster } from '../../../lib/testing.ts'
 import { pairWithThread } from '../../support/data-thread.ts'
@@ -161,7 +161,7 @@ describe('the mailbox', () => {
     const key = await heldKey(t, OTHER)
     t.pause(APPLICATION)
     await t.until(products(t, OTHER).set(key, 'new'))
-    vi.spyOn(NearCaches.prototype, 'apply').mockImplementationOnce(() => {
+    vi.spyOn(NearCacheManager.prototype, 'apply').mockImplementationOnce(() => {
       throw new RangeError('Array buffer allocation failed')
     })
     expect(peekAfterBlock(t, key)).toBeUndefined()

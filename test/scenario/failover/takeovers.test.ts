@@ -2,8 +2,8 @@
 import { expect, it, vi } from 'vitest'
 import { FollowerStream } from '../../../lib/replication/follower-stream.ts'
 import { LogFetcher } from '../../../lib/replication/log-fetcher.ts'
-import { Followers } from '../../../lib/replication/state/followers.ts'
 import { Partition } from '../../../lib/replication/state/partition.ts'
+import { ProgressTracker } from '../../../lib/replication/state/progress-tracker.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { keysHeldBy } from '../../support/copied.ts'
 import { keysOf, mesh, products, times, watch, withProducts } from '../../support/scenario.ts'
@@ -276,7 +276,7 @@ it('a write that waits for its backup does not lift the transfer rate for a newc
   const [key] = keysHeldBy(t, 1, 2, 0, 1) as [string]
   await t.until(mesh(t, 2).leave())
   await t.run('3s')
-  vi.spyOn(Followers.prototype, 'heldOf').mockReturnValue(0)
+  vi.spyOn(ProgressTracker.prototype, 'heldOf').mockReturnValue(0)
   const writing = watch(t, products(t, 0).set(key, 1, { backupAcks: 1 }))
   t.restart(2)
   while (t.partsOf(2).store.size === 0 && writing.state === 'pending') await t.run(10)

@@ -4,7 +4,7 @@
  */
 import { describe, expect, it } from 'vitest'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
-import { READ_LEASE_MS_MAX } from '../../../lib/cache/near-cache/holders.ts'
+import { READ_LEASE_MS_MAX } from '../../../lib/cache/near-cache/read-lease-manager.ts'
 import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
 import { entryOf, hold, sourceOf } from '../../support/near.ts'
 import { keyOf, keysOf, mesh, products, times, watch, weighing, withProducts } from '../../support/scenario.ts'

@@ -4,7 +4,7 @@
  */
 import { describe, expect, it } from 'vitest'
 import type { Cache } from '../../../lib/api/cache.ts'
-import { COUNTERS_MAX } from '../../../lib/cache/near-cache/hot-keys.ts'
+import { COUNTERS_MAX } from '../../../lib/cache/near-cache/hot-key-tracker.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { mesh, products, times, weighing, withProducts } from '../../support/scenario.ts'
 import { assumeWorkingLoaders } from '../../support/working-loaders.ts'

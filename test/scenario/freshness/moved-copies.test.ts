@@ -1,6 +1,6 @@
 /** A join or a leave ends only the near copies of the partitions that move. `refill.test.ts` shows how they return. */
 import { describe, expect, it } from 'vitest'
-import { READ_LEASE_MS_MAX } from '../../../lib/cache/near-cache/holders.ts'
+import { READ_LEASE_MS_MAX } from '../../../lib/cache/near-cache/read-lease-manager.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { spyOnMessages } from '../../support/messages.ts'
 import { hold } from '../../support/near.ts'

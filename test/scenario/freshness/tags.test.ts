@@ -6,7 +6,7 @@ import { describe, expect, it, vi } from 'vitest'
 import type { PartialError } from '../../../lib/base/errors.ts'
 import type { LoadContext } from '../../../lib/cluster/topology/cache-definition.ts'
 import type { LocalMember } from '../../../lib/member/local-member.ts'
-import { Sweep } from '../../../lib/store/sweep.ts'
+import { Sweeper } from '../../../lib/store/sweeper.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { keysHeldBy } from '../../support/copied.ts'
 import { errorOf, keyOf, mesh, orOurError, products, times, watch, withProducts } from '../../support/scenario.ts'
@@ -167,8 +167,8 @@ describe('invalidateTag', () => {
     await t.until(Promise.all(KEYS.map(key => products(t, 1).set(key, 'newer', { tags: ['red'] }))))
     await t.run('1s')
     // The sweep of a large store has not found the values yet when the split ends.
-    const sweep = vi.spyOn(Sweep.prototype, 'sweep').mockReturnValue(0)
-    vi.spyOn(Sweep.prototype, 'isBehind', 'get').mockReturnValue(false)
+    const sweep = vi.spyOn(Sweeper.prototype, 'sweep').mockReturnValue(0)
+    vi.spyOn(Sweeper.prototype, 'isBehind', 'get').mockReturnValue(false)
     await t.until(products(t, 1).invalidateTag('red'))
     t.heal()
     await t.run('6s')

@@ -6,7 +6,7 @@ import { describe, expect, it, vi } from 'vitest'
 import type { Mesh } from '../../../lib/api/mesh.ts'
 import type { DiscoverySource } from '../../../lib/base/ports/discovery.ts'
 import { noLog } from '../../../lib/base/ports/runtime.ts'
-import { DIAL_STEP_MS_MAX, NoAnswer } from '../../../lib/base/ports/transport.ts'
+import { ConnectTimeout, DIAL_STEP_MS_MAX } from '../../../lib/base/ports/transport.ts'
 import { seeds } from '../../../lib/cluster/discovery/sources.ts'
 import { PARTITIONS } from '../../../lib/cluster/placement/hash.ts'
 import { Process } from '../../../lib/sim/world.ts'
@@ -152,7 +152,7 @@ describe('a joining member', () => {
   it('finds the others although its discovery first names the ports of three silent machines', async () => {
     const t = await formed(2, { seed: 9411, start: declare })
     const connect = t.network.connect.bind(t.network)
-    const silence = () => t.sleep(DIAL_STEP_MS_MAX).then(() => Promise.reject(new NoAnswer()))
+    const silence = () => t.sleep(DIAL_STEP_MS_MAX).then(() => Promise.reject(new ConnectTimeout()))
     vi.spyOn(t.network, 'connect').mockImplementation((from, to) => (/^off/.test(to) ? silence() : connect(from, to)))
     const late = newcomer(t, seeds(['off-1', 'off-2', 'off-3', 'member-0'].map(host => `${host}:7700-7731`)))
     await t.until(late.start())
@@ -162,7 +162,7 @@ describe('a joining member', () => {
   it('finds the others although its discovery first names 200 silent machines', async () => {
     const t = await formed(2, { seed: 9414, start: declare })
     const connect = t.network.connect.bind(t.network)
-    const silence = () => t.sleep(DIAL_STEP_MS_MAX).then(() => Promise.reject(new NoAnswer()))
+    const silence = () => t.sleep(DIAL_STEP_MS_MAX).then(() => Promise.reject(new ConnectTimeout()))
     vi.spyOn(t.network, 'connect').mockImplementation((from, to) => (/^off/.test(to) ? silence() : connect(from, to)))
     const late = newcomer(t, seeds([...times(200, i => `off-${i}:7700`), 'member-0:7700']))
     await t.until(late.start())

@@ -2,7 +2,7 @@
 import { describe, expect, it, vi } from 'vitest'
 import type { CounterOptions } from '../../../lib/api/cache-options.ts'
 import type { Mesh } from '../../../lib/api/mesh.ts'
-import { Followers } from '../../../lib/replication/state/followers.ts'
+import { ProgressTracker } from '../../../lib/replication/state/progress-tracker.ts'
 import { type Cluster, cluster } from '../../../lib/testing.ts'
 import { keysHeldBy, rankedMembers } from '../../support/copied.ts'
 import { keysOfOnePartition } from '../../support/placed.ts'
@@ -352,7 +352,7 @@ describe('waitForBackups', () => {
     await t.until(products(t, 0).setMany(KEYS.map(key => [key, 1])))
     t.pause(1)
     await t.until(products(t, 0).set(keysHeldBy(t, 1, 0, 1)[0] as string, 1))
-    const looks = vi.spyOn(Followers.prototype, 'copiesOf')
+    const looks = vi.spyOn(ProgressTracker.prototype, 'copiesOf')
     const confirmation = watch(t, Promise.all(times(50, () => products(t, 0).waitForBackups())))
     await t.run('50ms')
     t.resume(1)

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { CacheRegistry } from '../../../lib/api/cache-registry.ts'
-import { ShortTtls } from '../../../lib/base/observe/short-ttls.ts'
+import { ShortTtlWarning } from '../../../lib/base/observe/short-ttl-warning.ts'
 import { noLog } from '../../../lib/base/ports/runtime.ts'
 import { CacheCatalog, type CacheDefinition, type Entry } from '../../../lib/cluster/topology/cache-definition.ts'
 
@@ -16,7 +16,7 @@ function registry(): { declare: (options: object) => Merge | undefined; detached
   const definitions: CacheDefinition[] = []
   const catalog = new CacheCatalog()
   catalog.declared.on(definition => definitions.push(definition))
-  const caches = new CacheRegistry({ detach, log: noLog, shortTtls: new ShortTtls(noLog), catalog } as never)
+  const caches = new CacheRegistry({ detach, log: noLog, shortTtls: new ShortTtlWarning(noLog), catalog } as never)
   const declare = (options: object): Merge | undefined => {
     caches.cache('products', { ttl: '1h', ...options } as never)
     return definitions.at(-1)?.merge

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { adopt, allocate, Copies, release, retain, SpareMemory } from '../../../lib/base/memory.ts'
+import { adopt, allocate, BlockPool, CopyArena, release, retain } from '../../../lib/base/memory.ts'
 
 describe('a block', () => {
   it('is freed when its last user releases it', () => {
@@ -28,7 +28,7 @@ describe('a block', () => {
 
 describe('spare memory', () => {
   it('gives a released block to one user, even if it was released twice', () => {
-    const memory = new SpareMemory()
+    const memory = new BlockPool()
     const first = memory.take(50_000)
     release(first)
     release(first.subarray(10))
@@ -41,21 +41,21 @@ describe('spare memory', () => {
   })
 
   it('does not use a block that is too small, or far too large', () => {
-    const memory = new SpareMemory()
+    const memory = new BlockPool()
     const first = memory.take(50_000)
     release(first)
     expect([60_000, 5_000].map(bytes => memory.take(bytes).buffer === first.buffer)).toEqual([false, false])
   })
 
   it('ignores memory from elsewhere, which may hold other frames too', () => {
-    const memory = new SpareMemory()
+    const memory = new BlockPool()
     const foreign = new Uint8Array(8_192)
     release(foreign)
     expect(memory.take(8_192).buffer).not.toBe(foreign.buffer)
   })
 
   it('keeps 16 blocks at most', () => {
-    const memory = new SpareMemory()
+    const memory = new BlockPool()
     const takeMany = () => Array.from({ length: 40 }, () => memory.take(8_192))
     const released = takeMany()
     for (const bytes of released) release(bytes)
@@ -64,7 +64,7 @@ describe('spare memory', () => {
 })
 
 it('copies keep their bytes until they are released, whatever other copies do', () => {
-  const [copies, others] = [new Copies(), new Copies()]
+  const [copies, others] = [new CopyArena(), new CopyArena()]
   const values = Array.from({ length: 100 }, (_, i) => new Uint8Array(1 + ((i * 997) % 8_192)).fill(i))
   const copied = values.map(value => {
     others.copy(new Uint8Array(4_000).fill(0xff))

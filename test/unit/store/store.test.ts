@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { withHeadroom } from '../../../lib/base/codec/growing-value.ts'
-import { Copies } from '../../../lib/base/memory.ts'
+import { CopyArena } from '../../../lib/base/memory.ts'
 import { Stats } from '../../../lib/base/observe/stats.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
 import { withSupersedesUntil } from '../../../lib/store/lifetime.ts'
@@ -215,7 +215,7 @@ describe('the memory of a large value', () => {
   })
 
   it('stays until a batch for a follower is released', () => {
-    const [store, copies] = [storeWithLarge(), new Copies()]
+    const [store, copies] = [storeWithLarge(), new CopyArena()]
     const { changes } = store.changesIn({ partition: 0, rank: 0, after: 0, below: 0, from: 0, copy: copies.copy }, 1e6)
     const { bytes } = changes[0]!.record
     store.put(record('s0'))

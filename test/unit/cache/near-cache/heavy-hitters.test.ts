@@ -1,5 +1,10 @@
 import { beforeEach, describe, expect, it } from 'vitest'
-import { COUNTERS_MAX, HeavyHitters, HOT_PER_SECOND, WINDOW_MS } from '../../../../lib/cache/near-cache/hot-keys.ts'
+import {
+  COUNTERS_MAX,
+  HeavyHitters,
+  HOT_PER_SECOND,
+  WINDOW_MS
+} from '../../../../lib/cache/near-cache/hot-key-tracker.ts'
 
 let reported: string[]
 let heavyHitters: HeavyHitters

@@ -1,6 +1,6 @@
 import { Stats } from '../../../../lib/base/observe/stats.ts'
 import type { Effect } from '../../../../lib/cluster/membership/member-table.ts'
-import { type MembershipEvent, Protocol } from '../../../../lib/cluster/membership/protocol.ts'
+import { type MembershipEvent, MembershipProtocol } from '../../../../lib/cluster/membership/protocol.ts'
 import type { MemberRecord } from '../../../../lib/cluster/membership/view.ts'
 import type { MemberFields, MembershipMessage } from '../../../../lib/cluster/rpc/messages.ts'
 import { seededRandom } from '../../../../lib/sim/world.ts'
@@ -15,13 +15,19 @@ export class TestMember {
   awaited = false
   graceMs = 0
   readonly stats = new Stats()
-  readonly protocol: Protocol
+  readonly protocol: MembershipProtocol
   /** Peers that answer at once and always have the same view. */
   readonly #answering = new Set<string>()
 
   constructor(over: Partial<MemberRecord> = {}, minMembers = 1) {
     const { firstHand: _, ...self } = record('m', over)
-    this.protocol = new Protocol({ self, random: seededRandom(1), stats: this.stats, nowMs: this.nowMs, minMembers })
+    this.protocol = new MembershipProtocol({
+      self,
+      random: seededRandom(1),
+      stats: this.stats,
+      nowMs: this.nowMs,
+      minMembers
+    })
   }
 
   /** A member with links to peers that have the same view and then send nothing. */

@@ -1,9 +1,9 @@
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
-import { Deadlines, Wait } from '../../../../lib/cluster/rpc/deadlines.ts'
+import { DeadlineEntry, DeadlineQueue } from '../../../../lib/cluster/rpc/deadlines.ts'
 import { ManualClock } from './manual-clock.ts'
 
-class Named extends Wait {
+class Named extends DeadlineEntry {
   readonly name: string
 
   constructor(name: string) {
@@ -15,7 +15,7 @@ class Named extends Wait {
 function setup() {
   const clock = new ManualClock()
   const due: string[] = []
-  const deadlines = new Deadlines<Named>(clock, wait => due.push(`${wait.name} at ${clock.nowMs - 1_000}`))
+  const deadlines = new DeadlineQueue<Named>(clock, wait => due.push(`${wait.name} at ${clock.nowMs - 1_000}`))
   return { clock, due, deadlines }
 }
 
@@ -57,7 +57,7 @@ describe('deadlines', () => {
     const clock = new ManualClock()
     const due: string[] = []
     const first = new Named('first')
-    const deadlines: Deadlines<Named> = new Deadlines<Named>(clock, wait => {
+    const deadlines: DeadlineQueue<Named> = new DeadlineQueue<Named>(clock, wait => {
       due.push(`${wait.name} at ${clock.nowMs - 1_000}`)
       if (due.length === 1) deadlines.set(first, 100)
     })
@@ -72,7 +72,7 @@ describe('deadlines', () => {
     const clock = new ManualClock()
     const due: string[] = []
     const [again, never] = [new Named('again'), new Named('never')]
-    const deadlines: Deadlines<Named> = new Deadlines<Named>(clock, wait => {
+    const deadlines: DeadlineQueue<Named> = new DeadlineQueue<Named>(clock, wait => {
       due.push(`${wait.name} at ${clock.nowMs - 1_000}`)
       deadlines.clear(never)
       if (due.length === 1) deadlines.set(wait, 100)

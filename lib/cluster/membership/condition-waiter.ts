@@ -11,7 +11,7 @@ export interface WaitOptions {
   readonly timeoutMs?: number | undefined
 }
 
-export class Waits {
+export class ConditionWaiter {
   readonly #clock: Clock
   readonly #stopped: AbortSignal
   readonly #waiters = new Waiters()

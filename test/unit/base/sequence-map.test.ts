@@ -2,7 +2,7 @@ import { deepStrictEqual, strictEqual } from 'node:assert'
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { BlockMap } from '../../../lib/base/block-map.ts'
-import { RisingMap } from '../../../lib/base/rising-map.ts'
+import { SequenceMap } from '../../../lib/base/sequence-map.ts'
 
 const number = fc.integer({ min: 0, max: 60 })
 const step = fc.oneof(
@@ -12,7 +12,7 @@ const step = fc.oneof(
   fc.record({ do: fc.constant('rise' as const), number: fc.integer({ min: 1, max: 700 }) })
 )
 
-describe.each([RisingMap, BlockMap])('a map of rising numbers: %o', Kind => {
+describe.each([SequenceMap, BlockMap])('a map of rising numbers: %o', Kind => {
   it('does the same as a Map whose entries are in the order of their numbers', () => {
     fc.assert(
       fc.property(fc.array(step, { maxLength: 60, size: 'max' }), steps => {

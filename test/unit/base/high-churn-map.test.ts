@@ -1,8 +1,8 @@
 import { expect, it } from 'vitest'
-import { BusyMap } from '../../../lib/base/busy-map.ts'
+import { HighChurnMap } from '../../../lib/base/high-churn-map.ts'
 
 it('keeps its entries and their order while thousands of others come and go', () => {
-  const maps = [new BusyMap<number, string>(), new Map<number, string>()]
+  const maps = [new HighChurnMap<number, string>(), new Map<number, string>()]
   for (const map of maps)
     for (let i = 0; i < 5_000; i++) {
       map.set(-i, `value ${i}`)

@@ -24,7 +24,6 @@ import type { CacheDefinition, LoadContext, LoadMany } from '../../cluster/topol
 import type { GatedCall, GateRefusal, OriginCall, OriginGates, Urgency } from '../origin-limit/gate.ts'
 import {
   ABORTED,
-  type Chosen,
   callInTime,
   chosenOf,
   failed,
@@ -38,8 +37,9 @@ import {
   NESTED_LOADS,
   previousEntry,
   refused,
+  type StoreOptions,
   threw
-} from './run-loader.ts'
+} from './load-result.ts'
 
 const WINDOW_MS = 2
 /** Keys in one call. Further keys go into the next one. */
@@ -50,7 +50,7 @@ export interface OriginRun extends LoadRun {
 }
 
 /** A load that waits at the gate or runs. */
-export interface Running {
+export interface RunningLoad {
   /** Never rejects. */
   readonly done: Promise<LoadResult>
   /** No caller waits for the load any more. */
@@ -63,20 +63,20 @@ export interface Running {
   unawaitedMs(): number
 }
 
-interface OriginDeps extends LoadDeps {
+interface LoaderRunnerDeps extends LoadDeps {
   readonly self: PeerId
   readonly gates: Pick<OriginGates, 'call'>
   readonly cacheEvents: CacheEventBus
 }
 
-export class Origin {
-  readonly #deps: OriginDeps
+export class LoaderRunner {
+  readonly #deps: LoaderRunnerDeps
   /** Calls of `loadMany` that still take keys. */
   readonly #openCalls: LoaderCall[] = []
   /** The namespaces whose declared loader succeeded when it last ran here. */
   readonly #workingLoaders = new Set<string>()
 
-  constructor(deps: OriginDeps) {
+  constructor(deps: LoaderRunnerDeps) {
     this.#deps = deps
   }
 
@@ -85,7 +85,7 @@ export class Origin {
     return this.#workingLoaders.has(namespace)
   }
 
-  begin(run: OriginRun): Running {
+  begin(run: OriginRun): RunningLoad {
     const call = this.#openCalls.find(open => open.accepts(run)) ?? this.#open(run)
     const load = call.add(run)
     // A process that was paused reads many requests at once, and then finds that their callers have given up.
@@ -147,7 +147,7 @@ class KeyLoad {
   readonly run: OriginRun
   readonly done: Promise<LoadResult>
   settle: (result: LoadResult) => void = () => {}
-  chosen: Chosen = {}
+  chosen: StoreOptions = {}
   isWanted = true
   hasFirstCallers: boolean
   hasJoinedCallers = false
@@ -188,7 +188,7 @@ function lazy(make: (source: ContextSource) => unknown): PropertyDescriptor {
 
 /** One call of a loader, for one key or for many. */
 class LoaderCall {
-  readonly #deps: OriginDeps
+  readonly #deps: LoaderRunnerDeps
   readonly #definition: CacheDefinition
   readonly #loadMany: LoadMany | undefined
   readonly #onOutcome: (isWorking: boolean) => void
@@ -199,7 +199,7 @@ class LoaderCall {
   #call: GatedCall | undefined
   disarm: Cancel = () => {}
 
-  constructor(deps: OriginDeps, { definition, loader }: OriginRun, onOutcome: (isWorking: boolean) => void) {
+  constructor(deps: LoaderRunnerDeps, { definition, loader }: OriginRun, onOutcome: (isWorking: boolean) => void) {
     this.#deps = deps
     this.#onOutcome = onOutcome
     this.#definition = definition

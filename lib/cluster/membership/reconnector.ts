@@ -35,7 +35,7 @@ const SILENT_LINK_MS = 1_500
 /** After so many failures, a departed member is dialled only where a member has answered before. */
 const FAILURES_MAX = 5
 
-export class Reconnects {
+export class Reconnector {
   readonly #memberTable: MemberTable
   /** The start time of the latest dial to each peer. */
   readonly #runningDials = new Map<PeerId, number>()

@@ -11,7 +11,7 @@
  * A key becomes hot at `HOT_PER_SECOND` reads, if that is also `HOT_TIMES` the mean of all keys. It stays hot down to
  * half of that, so that it does not change all the time.
  *
- * Reads of near copies count too. Their holders report them once in each window (`read-reports.ts`).
+ * Reads of near copies count too. Their holders report them once in each window (`near-read-reporter.ts`).
  *
  * For the mean, the partitions that were read stand for the keys. In a large cache they are fewer, so fewer keys are
  * hot. The mean is taken of at least `KEYS_MIN` keys. Otherwise no key could be hot in a cache of three.
@@ -38,7 +38,7 @@ const HALF_LIFE_MS = 1_000
 const COUNTED_SHARE = 1 / 4
 
 /** A key with a counter. */
-class Counter {
+class KeyCounter {
   readonly partition: number
   readonly namespace: string
   readonly key: string
@@ -61,8 +61,8 @@ class Counter {
 }
 
 export class HeavyHitters {
-  readonly #onHot: (key: Pick<Counter, 'namespace' | 'key' | 'perSecond'>) => void
-  #counters: Counter[] = []
+  readonly #onHot: (key: Pick<KeyCounter, 'namespace' | 'key' | 'perSecond'>) => void
+  #counters: KeyCounter[] = []
   /** Reads of each partition in this window. */
   readonly #partitionReads = new Uint32Array(PARTITIONS)
   /** 1 for each partition that had a key with a counter when the window began. Its keys are counted from the first read. */
@@ -72,7 +72,7 @@ export class HeavyHitters {
   #perSecond = 0
   #hotPerSecond = HOT_PER_SECOND
 
-  constructor(onHot: (key: Pick<Counter, 'namespace' | 'key' | 'perSecond'>) => void) {
+  constructor(onHot: (key: Pick<KeyCounter, 'namespace' | 'key' | 'perSecond'>) => void) {
     this.#onHot = onHot
   }
 
@@ -104,7 +104,7 @@ export class HeavyHitters {
   }
 
   /** Compares the key with the mean of this window. The mean of earlier windows may come from a quiet hour. */
-  #standsOut({ reads }: Counter): boolean {
+  #standsOut({ reads }: KeyCounter): boolean {
     return reads * Math.max(this.#partitionsRead, KEYS_MIN) >= this.#reads * HOT_TIMES
   }
 
@@ -124,7 +124,7 @@ export class HeavyHitters {
   }
 
   /** All keys with a counter. The most read key is first. */
-  top(): readonly Readonly<Counter>[] {
+  top(): readonly Readonly<KeyCounter>[] {
     return [...this.#counters].sort((a, b) => b.perSecond - a.perSecond)
   }
 
@@ -133,7 +133,7 @@ export class HeavyHitters {
   }
 
   /** Returns false if the key was not read for long. */
-  #turnCounter(counter: Counter, seconds: number, decay: number): boolean {
+  #turnCounter(counter: KeyCounter, seconds: number, decay: number): boolean {
     counter.perSecond = decayed(counter.perSecond, counter.reads / seconds, decay)
     counter.weight = Math.floor(counter.weight * decay)
     counter.reads = 0
@@ -142,7 +142,7 @@ export class HeavyHitters {
     return counter.weight > 0
   }
 
-  #becomeHot(counter: Counter): void {
+  #becomeHot(counter: KeyCounter): void {
     counter.isHot = true
     const { namespace, key } = counter
     // The rate covers earlier windows only, and may still be 0.
@@ -150,20 +150,20 @@ export class HeavyHitters {
     this.#onHot({ namespace, key, perSecond })
   }
 
-  #counterOf(partition: number, namespace: string, key: string): Counter | undefined {
+  #counterOf(partition: number, namespace: string, key: string): KeyCounter | undefined {
     for (const counter of this.#counters)
       if (counter.partition === partition && counter.key === key && counter.namespace === namespace) return counter
     return undefined
   }
 
   /** Gives the key a counter. If none is free, it takes the lightest one. */
-  #begin(partition: number, namespace: string, key: string, weight: number): Counter | undefined {
+  #begin(partition: number, namespace: string, key: string, weight: number): KeyCounter | undefined {
     if (this.#counters.length === COUNTERS_MAX) {
       const lightest = this.#counters.reduce((least, each) => (each.weight < least.weight ? each : least))
       if (lightest.weight >= weight) return undefined
       this.#counters.splice(this.#counters.indexOf(lightest), 1)
     }
-    const counter = new Counter(partition, namespace, key, weight)
+    const counter = new KeyCounter(partition, namespace, key, weight)
     this.#counters.push(counter)
     return counter
   }
@@ -186,7 +186,7 @@ export interface HotKey {
   readonly bytesPerSecond: number
 }
 
-export interface HotKeysDeps {
+export interface HotKeyTrackerDeps {
   readonly topology: Pick<Topology, 'isPrimaryOf'>
   readonly clock: Clock
   readonly cacheEvents: Pick<CacheEventBus, 'tell'>
@@ -198,13 +198,13 @@ export interface HotKeysDeps {
  *
  * A timer ends the windows. It runs only while keys are read, and a read does not look at the clock.
  */
-export class HotKeys {
-  readonly #deps: HotKeysDeps
+export class HotKeyTracker {
+  readonly #deps: HotKeyTrackerDeps
   readonly #heavyHitters: HeavyHitters
   #cancelTimer: Cancel | undefined
   #windowStartedAtMs = 0
 
-  constructor(deps: HotKeysDeps) {
+  constructor(deps: HotKeyTrackerDeps) {
     this.#deps = deps
     this.#heavyHitters = new HeavyHitters(({ namespace, key, perSecond }) =>
       deps.cacheEvents.tell('hot', namespace, { key, perSecond })
@@ -246,7 +246,7 @@ export class HotKeys {
 }
 
 /** Undefined for a key that cannot be decoded. No member of this release writes one. */
-function hotKeyOf({ namespace, key, perSecond, bytes }: Readonly<Counter>): HotKey | undefined {
+function hotKeyOf({ namespace, key, perSecond, bytes }: Readonly<KeyCounter>): HotKey | undefined {
   try {
     return { cache: cacheNameOf(namespace), key: decodeKey(key), perSecond, bytesPerSecond: perSecond * bytes }
   } catch {

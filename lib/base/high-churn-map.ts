@@ -9,7 +9,7 @@
 /** The map is renewed after so many calls of `set`. A larger one waits longer, because all its entries are copied. */
 const SETS_MIN = 64
 
-export class BusyMap<K, V> {
+export class HighChurnMap<K, V> {
   #map = new Map<K, V>()
   #sets = 0
 

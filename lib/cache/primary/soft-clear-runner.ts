@@ -27,7 +27,7 @@ const RECORDS_PER_SLICE = 4_096
 const RECORDS_PER_CHANGE = 16
 const SLICE_PAUSE_MS = 1
 
-export interface SoftClearsDeps extends Pick<Context, 'clock' | 'stats' | 'topology'> {
+export interface SoftClearRunnerDeps extends Pick<Context, 'clock' | 'stats' | 'topology'> {
   readonly partitions: Pick<Replicator, 'isSyncing' | 'whenReady'>
   readonly store: Pick<Store, 'namesIn' | 'countOf' | 'record'>
   readonly soften: (record: StoredRecord | undefined) => void
@@ -44,25 +44,25 @@ interface RunningClear {
   readonly onEnd: OnEnd
 }
 
-export class SoftClears {
-  readonly #deps: SoftClearsDeps
+export class SoftClearRunner {
+  readonly #deps: SoftClearRunnerDeps
   /** By namespace. */
-  readonly #walks = new Map<string, Walk>()
+  readonly #walks = new Map<string, StoreScan>()
 
-  constructor(deps: SoftClearsDeps) {
+  constructor(deps: SoftClearRunnerDeps) {
     this.#deps = deps
   }
 
   /** Begins a clear in a later turn. False if there is no capacity for it. */
   add(namespace: string, ranges: readonly RangeTombstone[], onEnd: OnEnd): boolean {
     if (!this.#walks.has(namespace) && this.#walks.size < WALKS_MAX)
-      this.#walks.set(namespace, new Walk(this.#deps, () => this.#walks.delete(namespace)))
+      this.#walks.set(namespace, new StoreScan(this.#deps, () => this.#walks.delete(namespace)))
     return this.#walks.get(namespace)?.add(ranges, onEnd) ?? false
   }
 }
 
-class Walk {
-  readonly #deps: SoftClearsDeps
+class StoreScan {
+  readonly #deps: SoftClearRunnerDeps
   readonly #onIdle: () => void
   /** The oldest comes first. */
   readonly #running: RunningClear[] = []
@@ -76,7 +76,7 @@ class Walk {
   #step = 0
   #lastSkippedStep = -1
 
-  constructor(deps: SoftClearsDeps, onIdle: () => void) {
+  constructor(deps: SoftClearRunnerDeps, onIdle: () => void) {
     this.#deps = deps
     this.#onIdle = onIdle
     this.#ranges = new RangeTombstones(PARTITIONS, deps.stats)

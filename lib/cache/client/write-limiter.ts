@@ -14,8 +14,8 @@ import { inThisContext } from '../../base/async.ts'
 import { recordName } from '../../base/bytes.ts'
 import type { Clock } from '../../base/ports/runtime.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
-import { RisingMap } from '../../base/rising-map.ts'
-import { Deadlines, Wait } from '../../cluster/rpc/deadlines.ts'
+import { SequenceMap } from '../../base/sequence-map.ts'
+import { DeadlineEntry, DeadlineQueue } from '../../cluster/rpc/deadlines.ts'
 import { BULK_FROM_BYTES } from '../../cluster/rpc/outbox.ts'
 import type { RecordKey } from '../../store/scan.ts'
 
@@ -42,7 +42,7 @@ export interface Claim {
 
 interface Window {
   readonly primary: PeerId
-  readonly waiting: RisingMap<WaitingWrite>
+  readonly waiting: SequenceMap<WaitingWrite>
   /** The number of waiting writes, and of those whose wait has ended in this turn. A new write must not pass them. */
   late: number
   open: number
@@ -50,19 +50,19 @@ interface Window {
   bytesMax: number
 }
 
-interface WaitingWrite extends Wait {
+interface WaitingWrite extends DeadlineEntry {
   readonly number: number
   readonly claim: Claim
   readonly onEnd: (hasCapacity: boolean) => void
 }
 
-export class WriteWindows {
+export class WriteLimiter {
   /** A window exists while it has open writes. */
   readonly #small = new Map<PeerId, Window>()
   readonly #large = new Map<PeerId, Window>()
   /** The keys of the late writes, by their record names. */
   readonly #lateKeys = new Map<string, { readonly window: Window; count: number }>()
-  readonly #deadlines: Deadlines<WaitingWrite>
+  readonly #deadlines: DeadlineQueue<WaitingWrite>
   readonly #clock: Clock
   #openBytes = 0
   #waitingBytes = 0
@@ -70,7 +70,7 @@ export class WriteWindows {
 
   constructor(clock: Clock) {
     this.#clock = clock
-    this.#deadlines = new Deadlines(clock, write => this.#endWait(write, false))
+    this.#deadlines = new DeadlineQueue(clock, write => this.#endWait(write, false))
   }
 
   /** The window in which a write of this key waits. */
@@ -102,7 +102,7 @@ export class WriteWindows {
       this.#countLate(name, window, -1)
       onEnd(hasCapacity)
     })
-    const write = Object.assign(new Wait(), { number: ++this.#lastNumber, claim, onEnd: later })
+    const write = Object.assign(new DeadlineEntry(), { number: ++this.#lastNumber, claim, onEnd: later })
     window.waiting.set(write.number, write)
     this.#waitingBytes += claim.bytes
     this.#deadlines.set(write, waitMs)
@@ -174,7 +174,7 @@ export class WriteWindows {
     const windows = bytes > BULK_FROM_BYTES ? this.#large : this.#small
     let window = windows.get(primary)
     if (window === undefined) {
-      window = { primary, waiting: new RisingMap(), late: 0, open: 0, openBytes: 0, bytesMax: OPEN_BYTES_MAX }
+      window = { primary, waiting: new SequenceMap(), late: 0, open: 0, openBytes: 0, bytesMax: OPEN_BYTES_MAX }
       windows.set(primary, window)
     }
     return window

@@ -31,7 +31,7 @@ const LAP_SHARE_MAX = 1 / 4
 
 type Remover = Pick<Evictor, 'listener' | 'drop' | 'canInvalidate' | 'invalidate' | 'expire'>
 
-export class Sweep {
+export class Sweeper {
   readonly #index: RecordIndex
   readonly #tombstones: RangeTombstones
   readonly #evictor: Remover

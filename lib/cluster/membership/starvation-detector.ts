@@ -19,7 +19,7 @@ const REMEMBERED_MS = 20_000
 const GRACE_PER_STALL = 4
 const GRACE_MS_MAX = 20_000
 
-export class Starvation {
+export class StarvationDetector {
   #stalls: readonly { readonly ms: number; readonly atMs: number }[] = []
   #graceMs = 0
   #starvedAtMs = Number.NEGATIVE_INFINITY

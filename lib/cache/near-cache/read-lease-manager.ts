@@ -1,6 +1,6 @@
 /**
  * The primary's side of the near cache: which members hold copies of its keys, and how they learn of a change. The
- * holder's side is `near-caches.ts`.
+ * holder's side is `near-cache-manager.ts`.
  *
  *   a read ─▶ the reader holds the key, and its lease is renewed (`read-lease.ts`)
  *   a new value or a delete ─▶ to each holder over its link ─▶ confirmed, or the lease has expired ─▶ the write resolves
@@ -19,10 +19,10 @@ import { freshUntil } from '../../store/lifetime.ts'
 import { ALL_CACHES, type RangeTombstone } from '../../store/range-tombstones.ts'
 import type { StoredRecord } from '../../store/record.ts'
 import type { RecordKey } from '../../store/scan.ts'
-import type { Broadcasts } from './broadcasts.ts'
-import type { HolderRoutes } from './holder-routes.ts'
+import type { HolderRouter } from './holder-router.ts'
 import { type HeldKey, HolderTable, type HolderTableDeps, NO_LEASES, type PlacedRecordKey } from './holder-table.ts'
 import { HolderWaits, type WaitTerms } from './holder-waits.ts'
+import type { InvalidationBroadcaster } from './invalidation-broadcaster.ts'
 import { type Invalidation, ReadLease } from './read-lease.ts'
 
 /** Shorter than the 3 s after which others take over from a silent primary. So its leases have expired by then. */
@@ -36,18 +36,18 @@ const PUSHED_UNCONFIRMED_MAX = 1_024
 /** The characters of the names in one list of popular keys. */
 const POPULAR_UNITS_MAX = 1024 ** 2
 
-export interface HoldersDeps
+export interface ReadLeaseManagerDeps
   extends HolderTableDeps,
     Pick<Context, 'links' | 'stats' | 'topology' | 'versions' | 'timeoutMs'> {
   readonly random: Random
-  readonly holderRoutes: Pick<HolderRoutes, 'send' | 'holderBehind'>
-  readonly broadcasts: Pick<Broadcasts, 'emptied'>
+  readonly holderRoutes: Pick<HolderRouter, 'send' | 'holderBehind'>
+  readonly broadcasts: Pick<InvalidationBroadcaster, 'emptied'>
 }
 
 const NONE: readonly never[] = []
 
-export class Holders {
-  readonly #deps: HoldersDeps
+export class ReadLeaseManager {
+  readonly #deps: ReadLeaseManagerDeps
   readonly #leases = new Map<PeerId, ReadLease>()
   /** A key that leaves the table is invalidated. */
   readonly #table: HolderTable
@@ -57,7 +57,7 @@ export class Holders {
   #lastNumber = 0
   #willCheck = false
 
-  constructor(deps: HoldersDeps) {
+  constructor(deps: ReadLeaseManagerDeps) {
     this.#deps = deps
     this.#table = new HolderTable(deps, held => this.#forget(held))
     this.#waits = new HolderWaits(deps)

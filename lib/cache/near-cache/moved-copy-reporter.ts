@@ -8,26 +8,26 @@ import { getOrMake } from '../../base/get-or-make.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
 import { NEAR_KEYS_MAX, type PopularKey } from '../../cluster/rpc/near-messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
-import type { Holders } from './holders.ts'
-import type { NearCaches } from './near-caches.ts'
+import type { NearCacheManager } from './near-cache-manager.ts'
+import type { ReadLeaseManager } from './read-lease-manager.ts'
 
 /** By then, the previous primaries have ended the copies. */
 const SEARCH_DELAY_MS = 100
 /** A slice yields at most one message for each primary. */
 const ROWS_PER_SLICE = NEAR_KEYS_MAX
 
-export interface MovedCopyReportsDeps extends Pick<Context, 'clock' | 'outbox' | 'topology'> {
-  readonly near: Pick<NearCaches, 'rowCount' | 'collectMoved'>
-  readonly holders: Pick<Holders, 'inherit'>
+export interface MovedCopyReporterDeps extends Pick<Context, 'clock' | 'outbox' | 'topology'> {
+  readonly near: Pick<NearCacheManager, 'rowCount' | 'collectMoved'>
+  readonly holders: Pick<ReadLeaseManager, 'inherit'>
 }
 
-export class MovedCopyReports {
-  readonly #deps: MovedCopyReportsDeps
+export class MovedCopyReporter {
+  readonly #deps: MovedCopyReporterDeps
   /** The partitions for the next search. */
   #moved = new Set<number>()
   #isSearching = false
 
-  constructor(deps: MovedCopyReportsDeps) {
+  constructor(deps: MovedCopyReporterDeps) {
     this.#deps = deps
   }
 

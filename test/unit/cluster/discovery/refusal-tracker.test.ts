@@ -1,11 +1,11 @@
 import { expect, it } from 'vitest'
-import { Refusals, TIED_ROUNDS_MAX } from '../../../../lib/cluster/discovery/refusals.ts'
+import { RefusalTracker, TIED_ROUNDS_MAX } from '../../../../lib/cluster/discovery/refusal-tracker.ts'
 
 /** The numbers of members that refuse a process, after each round. */
 function countsOf(
   rounds: readonly (readonly [refusedBy: number, members: number, hasLookedLong?: boolean])[]
 ): number[] {
-  const refusals = new Refusals()
+  const refusals = new RefusalTracker()
   return rounds.map(([refusedBy, members, hasLookedLong = true]) => {
     refusals.roundOver(refusedBy, members, hasLookedLong)
     return refusals.count

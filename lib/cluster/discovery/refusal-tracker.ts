@@ -44,7 +44,7 @@ export function refusalsIn(
   return elsewhere.filter(isRefused).length
 }
 
-export class Refusals {
+export class RefusalTracker {
   /** The members that refuse this process. 0 once it is admitted. */
   count = 0
   #isAdmitted = false

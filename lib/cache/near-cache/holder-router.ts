@@ -13,7 +13,7 @@ import type { MessageOf } from '../../cluster/rpc/messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 
 export type HolderMessage = MessageOf<'invalidate' | 'fill'>
-export type HolderRoutesDeps = Pick<Context, 'links' | 'outbox' | 'topology'>
+export type HolderRouterDeps = Pick<Context, 'links' | 'outbox' | 'topology'>
 
 interface LocalHolder {
   readonly holder: PeerId
@@ -21,13 +21,13 @@ interface LocalHolder {
   readonly deliver: (message: HolderMessage) => void
 }
 
-export class HolderRoutes {
-  readonly #deps: HolderRoutesDeps
+export class HolderRouter {
+  readonly #deps: HolderRouterDeps
   readonly #threadByHolder = new Map<PeerId, PeerId>()
   readonly #holderByThread = new Map<PeerId, PeerId>()
   #local: LocalHolder | undefined
 
-  constructor(deps: HolderRoutesDeps) {
+  constructor(deps: HolderRouterDeps) {
     this.#deps = deps
     deps.links.listen(['confirmsFor'], (thread, { holder }) => this.#addThread(thread, holder))
     deps.links.down.on(peer => this.#removeThread(peer))

@@ -1,6 +1,6 @@
 /**
  * The holder's side of the near cache: the copies of all caches under one memory budget, the leases under which they may
- * be read, and the invalidations that end them. The primary's side is `holders.ts`.
+ * be read, and the invalidations that end them. The primary's side is `read-lease-manager.ts`.
  *
  * If this member may have missed an invalidation, it drops all copies from that primary. If partitions move, it drops
  * only their copies.
@@ -30,27 +30,27 @@ import type { RangeTombstone } from '../../store/range-tombstones.ts'
 import { entryBytes, type StoredRecord } from '../../store/record.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
-import type { Broadcasts } from './broadcasts.ts'
 import { CopyTable, type FetchedValue } from './copy-table.ts'
 import { FrozenValues } from './frozen-values.ts'
 import { HeldLeases } from './held-leases.ts'
-import type { HolderMessage } from './holder-routes.ts'
+import type { HolderMessage } from './holder-router.ts'
+import type { InvalidationBroadcaster } from './invalidation-broadcaster.ts'
 import type { MemoryBudget } from './memory-budget.ts'
 import { NearCache, type NearDefinition, type PlacedKey } from './near-cache.ts'
-import { ReadReports } from './read-reports.ts'
+import { NearReadReporter } from './near-read-reporter.ts'
 
 /** The share of a lease that its holder uses. A time service may let a clock run up to a tenth slower. */
 const LEASE_SHARE = 0.9
 /** If the wall clock has moved by more against the monotonic one, the machine has slept, or its time was set. */
 const CLOCKS_APART_MS_MAX = 50
 
-export interface NearCachesDeps
+export interface NearCacheManagerDeps
   extends Pick<
     Context,
     'clock' | 'meshClock' | 'cacheEvents' | 'topology' | 'catalog' | 'links' | 'outbox' | 'tombstoneTtlMs'
   > {
   readonly store: Pick<Store, 'tombstoneOver' | 'tombstoneAdded' | 'addRangeTombstone'>
-  readonly broadcasts: Pick<Broadcasts, 'listen'>
+  readonly broadcasts: Pick<InvalidationBroadcaster, 'listen'>
   readonly memoryBudget: MemoryBudget
   readonly random: Random
 }
@@ -65,17 +65,17 @@ export interface GrantedRead {
 
 export type PlacedPopularKey = PopularKey & PlacedKey
 
-export class NearCaches {
+export class NearCacheManager {
   /** A cache that keeps near copies was declared. */
   readonly declared = new Signal<string>()
   /** Of these caches. Its place in this list identifies a cache in the table of copies. */
   readonly namespaces: string[] = []
-  readonly #deps: NearCachesDeps
+  readonly #deps: NearCacheManagerDeps
   readonly #caches = new Map<string, NearCache>()
   readonly #copies: CopyTable
   readonly #frozenValues: FrozenValues
   readonly #leases = new HeldLeases()
-  readonly #reports: ReadReports
+  readonly #reports: NearReadReporter
   readonly #tombstones = { added: 0 }
   /** When this member last made or received a change in each partition. */
   readonly #changedAtMs = new Float64Array(PARTITIONS)
@@ -84,11 +84,11 @@ export class NearCaches {
   #mailbox: { drain(): void } | undefined
   #isStopped = false
 
-  constructor(deps: NearCachesDeps) {
+  constructor(deps: NearCacheManagerDeps) {
     this.#deps = deps
     this.#copies = new CopyTable({ ...deps, leases: this.#leases })
     this.#frozenValues = new FrozenValues(deps.memoryBudget)
-    this.#reports = new ReadReports(deps)
+    this.#reports = new NearReadReporter(deps)
     this.#wallLeadMs = deps.clock.wall() - deps.clock.monotonic()
     this.#frozenValues.grown.on(() => this.#trim())
     deps.memoryBudget.tightened.on(() => this.#trim())

@@ -1,19 +1,19 @@
 /** The limits of the windows, and the order of writes within a turn. */
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { beforeEach, expect, it } from 'vitest'
-import { type Claim, WriteWindows } from '../../../../lib/cache/client/write-windows.ts'
+import { type Claim, WriteLimiter } from '../../../../lib/cache/client/write-limiter.ts'
 import { ManualClock } from '../../cluster/rpc/manual-clock.ts'
 
 const SMALL = 100
 const LARGE = 8 * 1024 ** 2
 
 const context = new AsyncLocalStorage<string>()
-let windows: WriteWindows
+let windows: WriteLimiter
 let begun: string[]
 let refused: string[]
 
 beforeEach(() => {
-  windows = new WriteWindows(new ManualClock())
+  windows = new WriteLimiter(new ManualClock())
   begun = []
   refused = []
 })

@@ -7,7 +7,7 @@ import type { Logger } from '../ports/runtime.ts'
 
 const SHORT_TTL_MS = 1_000
 
-export class ShortTtls {
+export class ShortTtlWarning {
   readonly #log: Logger
   readonly #warned = new Set<string>()
 

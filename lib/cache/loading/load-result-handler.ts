@@ -24,8 +24,8 @@ import type { StoredRecord } from '../../store/record.ts'
 import type { Store } from '../../store/store.ts'
 import { stampMs } from '../../store/version.ts'
 import type { LoadBackoff, LoadBackoffs } from './back-off.ts'
+import { isLoaderFailure, isOriginAnswer, type LoadResult, refused } from './load-result.ts'
 import type { LoadRules } from './load-rules.ts'
-import { isLoaderFailure, isOriginAnswer, type LoadResult, refused } from './run-loader.ts'
 import type { PendingLoad, SingleFlight, Waiter } from './single-flight.ts'
 
 const UNKNOWN_BACK_OFF_MS = 100
@@ -34,7 +34,7 @@ const LOCAL_RESULTS_MAX = 1_000
 const LOCAL_RESULT_MS = 2_000
 const LOCAL_RESULT_BYTES_MAX = 64 * 1024
 
-export interface LoadResultsDeps
+export interface LoadResultHandlerDeps
   extends Pick<Context, 'self' | 'clock' | 'meshClock' | 'stats' | 'cacheEvents' | 'topology' | 'versions'> {
   readonly singleFlight: SingleFlight
   readonly loadBackoffs: LoadBackoffs
@@ -57,14 +57,14 @@ interface LocalResult {
   readonly atMs: number
 }
 
-export class LoadResults {
-  readonly #deps: LoadResultsDeps
+export class LoadResultHandler {
+  readonly #deps: LoadResultHandlerDeps
   /** The oldest comes first. */
   readonly #localResults = new Map<string, LocalResult>()
 
   readonly #readAgain: (load: PendingLoad, waiter: Waiter) => void
 
-  constructor(deps: LoadResultsDeps, readAgain: (load: PendingLoad, waiter: Waiter) => void) {
+  constructor(deps: LoadResultHandlerDeps, readAgain: (load: PendingLoad, waiter: Waiter) => void) {
     this.#deps = deps
     this.#readAgain = readAgain
   }

@@ -21,16 +21,16 @@ export const DELETE_BATCH_MS = 100
 /** A message with this many characters takes no further entry. Gossip carries several times as much. */
 const MESSAGE_UNITS_MAX = 32 * 1024
 
-export interface BroadcastsDeps extends GossipDeps, Pick<Context, 'clock'> {}
+export interface InvalidationBroadcasterDeps extends GossipDeps, Pick<Context, 'clock'> {}
 
-export class Broadcasts {
-  readonly #deps: BroadcastsDeps
+export class InvalidationBroadcaster {
+  readonly #deps: InvalidationBroadcasterDeps
   readonly #gossip: Gossip<Invalidations>
   #keys: EmptiedKey[] = []
   #tombstones: RangeTombstone[] = []
   #units = 0
 
-  constructor(deps: BroadcastsDeps) {
+  constructor(deps: InvalidationBroadcasterDeps) {
     this.#deps = deps
     this.#gossip = new Gossip('invalidations', invalidationsGossip, deps)
   }

@@ -6,7 +6,7 @@
  * The load goes on when they give up, because callers of other members may wait at the primary (loads.md F5).
  */
 import { pause, within } from '../../base/async.ts'
-import { BusyMap } from '../../base/busy-map.ts'
+import { HighChurnMap } from '../../base/high-churn-map.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
 import { CallFailed } from '../../cluster/rpc/client.ts'
 import { roughBytes } from '../../cluster/rpc/frame.ts'
@@ -14,9 +14,9 @@ import type { MessageOf, Reply } from '../../cluster/rpc/messages.ts'
 import { BULK_FROM_BYTES } from '../../cluster/rpc/outbox.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import type { LoadCoordinator } from './load-coordinator.ts'
-import { emitLoad } from './load-results.ts'
-import type { Origin, OriginRun, Running } from './origin.ts'
-import type { LoadResult } from './run-loader.ts'
+import type { LoadResult } from './load-result.ts'
+import { emitLoad } from './load-result-handler.ts'
+import type { LoaderRunner, OriginRun, RunningLoad } from './loader-runner.ts'
 
 /**
  * `refresh` and `warm` wait this long for the primary to take the result. A result waits as long for capacity in the
@@ -27,10 +27,10 @@ const RESULT_MS_MAX = 3_000
 const SILENT_PARTS_MAX = 4
 const AGAIN_MS = 50
 
-export interface LeasedLoadsDeps
+export interface LeasedLoadRunnerDeps
   extends Pick<Context, 'self' | 'clock' | 'client' | 'links' | 'outbox' | 'cacheEvents'> {
   readonly loads: LoadCoordinator
-  readonly origin: Origin
+  readonly origin: LoaderRunner
 }
 
 export interface Lease {
@@ -45,12 +45,12 @@ export interface LeasedResult {
   readonly arrival: Promise<void> | undefined
 }
 
-export class LeasedLoads {
-  readonly #deps: LeasedLoadsDeps
+export class LeasedLoadRunner {
+  readonly #deps: LeasedLoadRunnerDeps
   /** By the name of their lease. */
-  readonly #running = new BusyMap<string, Running>()
+  readonly #running = new HighChurnMap<string, RunningLoad>()
 
-  constructor(deps: LeasedLoadsDeps) {
+  constructor(deps: LeasedLoadRunnerDeps) {
     this.#deps = deps
     // The notice may come in the same turn as its lease, before the read has begun the load.
     deps.loads.leaseAwaited.on(notice =>

@@ -72,7 +72,7 @@ export interface LoadRun {
   readonly previous: PreviousValue | undefined
 }
 
-class LateLoad extends Error {}
+class LoadTimeout extends Error {}
 
 /** Not Found and Gone. */
 const EXPECTED_STATUSES: readonly unknown[] = [404, 410]
@@ -91,13 +91,13 @@ export const NESTED_LOADS =
   'If the loader reads other keys of its own cache, loads may wait for each other: put these keys into a second cache.'
 
 /** The options that the loader passed to `store()`. The cache decides about missing ones. */
-export interface Chosen {
+export interface StoreOptions {
   readonly ttlMs?: number | undefined
   readonly tags?: readonly string[] | undefined
 }
 
 /** A loader may call `store()` again. That changes only the options which it names. */
-export function chosenOf(definition: CacheDefinition, choice: StoreChoice, before: Chosen): Chosen {
+export function chosenOf(definition: CacheDefinition, choice: StoreChoice, before: StoreOptions): StoreOptions {
   if (choice === false) return { ...before, ttlMs: -1 }
   if (!isChoice(choice)) {
     throw new MeshError(
@@ -155,7 +155,7 @@ export function callInTime(
 ): Promise<unknown> {
   return new Promise((resolve, reject) => {
     const disarm = deps.clock.after(definition.loadTimeoutMs, () => {
-      const late = new LateLoad(
+      const late = new LoadTimeout(
         `The loader of cache '${definition.name}' did not settle within ${definition.loadTimeoutMs} ms and was aborted. Raise loadTimeout, or make the loader honour its signal. ${NESTED_LOADS}`
       )
       aborter.abort(late)
@@ -166,7 +166,7 @@ export function callInTime(
 }
 
 /** The result for the value that a loader has returned. */
-export function loaded(deps: LoadDeps, run: LoadRun, value: unknown, chosen: Chosen, loadMs: number): LoadResult {
+export function loaded(deps: LoadDeps, run: LoadRun, value: unknown, chosen: StoreOptions, loadMs: number): LoadResult {
   const { definition, loader } = run
   const negative = value === null || value === undefined
   try {
@@ -225,7 +225,7 @@ function jittered(deps: LoadDeps, definition: CacheDefinition, keepMs: number): 
  * like a missing row that is not cached: it removes the old value (loads.md F13).
  */
 export function threw({ isExpectedError = hasExpectedStatus }: CacheDefinition, error: unknown): LoadResult {
-  if (error instanceof LateLoad) return refused('ERR_MESH_LOAD_TIMEOUT', error.message)
+  if (error instanceof LoadTimeout) return refused('ERR_MESH_LOAD_TIMEOUT', error.message)
   try {
     return isExpectedError(error)
       ? { ...refused('expectedError', encodeFailure(error)), negative: true }

@@ -12,14 +12,14 @@ import { NEAR_KEYS_MAX } from '../../cluster/rpc/near-messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { VersionedKey } from './frozen-values.ts'
-import { WINDOW_MS } from './hot-keys.ts'
+import { WINDOW_MS } from './hot-key-tracker.ts'
 
 interface CountedKey extends RecordKey {
   readonly primary: PeerId
   reads: number
 }
 
-export class ReadReports {
+export class NearReadReporter {
   readonly #deps: Pick<Context, 'clock' | 'outbox'>
   /** By the hash of the key. If two keys share one, the first gets the reads of both. */
   readonly #named = new Map<number, CountedKey>()

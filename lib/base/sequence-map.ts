@@ -2,9 +2,9 @@
  * A map whose keys are numbers that mostly rise, like the numbers of calls. Its entries are in the order of their
  * numbers.
  *
- * It lies in two arrays, so it does not burden the garbage collector as a `Map` would (`busy-map.ts`).
+ * It lies in two arrays, so it does not burden the garbage collector as a `Map` would (`high-churn-map.ts`).
  */
-export class RisingMap<V> {
+export class SequenceMap<V> {
   readonly #numbers: number[] = []
   /** The value of each number. It is undefined if the entry was deleted. */
   readonly #values: (V | undefined)[] = []

@@ -47,7 +47,7 @@ export interface Primary {
   resign(): void
 }
 
-export interface FollowersDeps<P> {
+export interface ProgressTrackerDeps<P> {
   readonly store: Pick<Store, 'lastPosition' | 'hasChanges' | 'countOf'>
   readonly log: Log
   /** See `Topology.replicasOf`. */
@@ -108,13 +108,13 @@ export class ReplicaProgress {
   }
 }
 
-export class Followers<P extends Primary> {
+export class ProgressTracker<P extends Primary> {
   all: readonly ReplicaProgress[] = NONE
   readonly #primary: P
   readonly #number: number
-  readonly #deps: FollowersDeps<P>
+  readonly #deps: ProgressTrackerDeps<P>
 
-  constructor(primary: P, deps: FollowersDeps<P>) {
+  constructor(primary: P, deps: ProgressTrackerDeps<P>) {
     this.#primary = primary
     this.#number = primary.number
     this.#deps = deps

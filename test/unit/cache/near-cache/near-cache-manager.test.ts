@@ -5,7 +5,7 @@ import { NO_TAGS } from '../../../../lib/base/codec/tags.ts'
 import { Signal } from '../../../../lib/base/signal.ts'
 import { MemoryBudget } from '../../../../lib/cache/near-cache/memory-budget.ts'
 import type { NearCache, NearEntry } from '../../../../lib/cache/near-cache/near-cache.ts'
-import { NearCaches } from '../../../../lib/cache/near-cache/near-caches.ts'
+import { NearCacheManager } from '../../../../lib/cache/near-cache/near-cache-manager.ts'
 import type { CacheDefinition } from '../../../../lib/cluster/topology/cache-definition.ts'
 import { seededRandom } from '../../../../lib/sim/world.ts'
 import type { RangeTombstone } from '../../../../lib/store/range-tombstones.ts'
@@ -20,7 +20,7 @@ const VALUE = { bytes: Uint8Array.of(1), negative: false, stamp: 10, expiresAtMs
 const PARTITION = 1
 
 let clock: ManualClock
-let caches: NearCaches
+let caches: NearCacheManager
 let tombstoneAdded: Signal<RangeTombstone>
 const tombstoneOver = vi.fn()
 
@@ -29,7 +29,7 @@ beforeEach(() => {
   tombstoneAdded = new Signal()
   tombstoneOver.mockReset()
   const declared = new Signal<CacheDefinition>()
-  caches = new NearCaches({
+  caches = new NearCacheManager({
     clock,
     meshClock: new MeshClock(clock),
     tombstoneTtlMs: 60_000,

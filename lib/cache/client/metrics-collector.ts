@@ -9,14 +9,14 @@ import { attempt, isObject } from '../../base/thrown.ts'
 import { REPORT_TEXT_MAX } from '../../cluster/rpc/messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 
-export interface MemberReportsDeps<Report> extends Pick<Context, 'client' | 'server'> {
+export interface MetricsCollectorDeps<Report> extends Pick<Context, 'client' | 'server'> {
   readonly own: () => Report
 }
 
-export class MemberReports<Report extends object> {
-  readonly #deps: MemberReportsDeps<Report>
+export class MetricsCollector<Report extends object> {
+  readonly #deps: MetricsCollectorDeps<Report>
 
-  constructor(deps: MemberReportsDeps<Report>) {
+  constructor(deps: MetricsCollectorDeps<Report>) {
     this.#deps = deps
     deps.server.answer('report', () => {
       const json = JSON.stringify(deps.own())

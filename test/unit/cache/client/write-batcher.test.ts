@@ -3,7 +3,7 @@ import { turn } from '../../../../lib/adapters/node-runtime.ts'
 import { noTracing } from '../../../../lib/base/ports/tracing.ts'
 import { Signal } from '../../../../lib/base/signal.ts'
 import { type ChangeEnd, WriteBatcher, type WriteBatcherDeps } from '../../../../lib/cache/client/write-batcher.ts'
-import { WriteWindows } from '../../../../lib/cache/client/write-windows.ts'
+import { WriteLimiter } from '../../../../lib/cache/client/write-limiter.ts'
 import { CallFailed } from '../../../../lib/cluster/rpc/client.ts'
 import type { MessageOf, SignedChange } from '../../../../lib/cluster/rpc/messages.ts'
 import { ManualClock } from '../../cluster/rpc/manual-clock.ts'
@@ -28,7 +28,7 @@ beforeEach(() => {
     sent.push({ peer, keys: changes.map(({ change }) => change.key), timeoutMs, part: onPart, end })
   }
   const deps = { clock, client: { begin, requesting: new Signal() }, timeoutMs: 2_000, tracing: noTracing }
-  requests = new WriteBatcher(deps as unknown as WriteBatcherDeps, new WriteWindows(clock))
+  requests = new WriteBatcher(deps as unknown as WriteBatcherDeps, new WriteLimiter(clock))
 })
 
 /** Returns the results until now; a later one is added. */
