@@ -34,8 +34,8 @@ answer({
 } satisfies ThreadAnswers)
 
 function report(): ThreadMessage {
-  const { partitions, store } = member.modules
-  return { health: member.health(), held: partitions.held(), storeBytes: store.bytes }
+  const { replicator, store } = member.modules
+  return { health: member.health(), held: replicator.held(), storeBytes: store.bytes }
 }
 
 /** Only these fields can go to another thread in any case. */

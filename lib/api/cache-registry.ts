@@ -53,7 +53,7 @@ export class CacheRegistry {
     const known = this.#byName.get(name)
     if (options === undefined && known !== undefined) return known
     const definition = options === undefined ? bareDefinition(name) : cacheDefinition(name, options)
-    for (const option of LIFETIMES) this.#deps.shortTtls.check(options?.[option], option, 'cache', name)
+    for (const option of LIFETIMES) this.#deps.shortTtlWarning.check(options?.[option], option, 'cache', name)
     if (known !== undefined && !known.definition.isUndeclared) checkRedefinition(known.definition, definition, 'cache')
     // A declaration without one of these functions keeps that of the declaration before.
     const { load, loadMany, writer, merge, tagsOf, isExpectedError, counters } = known?.definition ?? {}
@@ -115,7 +115,7 @@ export class CacheRegistry {
 
   counter(name: string, options: CounterOptions): CounterHandle {
     const definition = counterDefinition(name, options)
-    this.#deps.shortTtls.check(options.ttl, 'ttl', 'counter', name)
+    this.#deps.shortTtlWarning.check(options.ttl, 'ttl', 'counter', name)
     const known = this.#counters.get(name)
     if (known !== undefined) checkRedefinition(known.definition, definition, 'counter')
     else if (this.#counters.size === COUNTERS_MAX) throw tooManyCounters(name)

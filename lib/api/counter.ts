@@ -167,9 +167,12 @@ export class CounterHandle implements Counter<Key> {
 
   #read(call: CallName, key: Key, options: CallOptions | undefined): Promise<Count | undefined> {
     return this.#call(call, options, async () => {
-      const { reads, meshClock } = this.#deps
+      const { readCoalescer, meshClock } = this.#deps
       const request = { definition: this.definition, key, encodedKey: encodeKey(key, this.name) }
-      const answer = await reads.read({ ...request, ...STORED, isExact: true }, waitLimitsOf(options, this.#deps.clock))
+      const answer = await readCoalescer.read(
+        { ...request, ...STORED, isExact: true },
+        waitLimitsOf(options, this.#deps.clock)
+      )
       if (answer === undefined) return undefined
       return { value: decodeCount(answer.bytes), expiresAt: Math.round(meshClock.wallOf(answer.expiresAtMs)) }
     })
@@ -198,7 +201,7 @@ export class CounterHandle implements Counter<Key> {
     return this.#deps.pacer.run(() => {
       this.#deps.topology.checkServing()
       checkCall(options, name, 'counter', this.name)
-      this.#deps.shortTtls.check(options?.ttl, 'ttl', 'counter', this.name)
+      this.#deps.shortTtlWarning.check(options?.ttl, 'ttl', 'counter', this.name)
       return work()
     })
   }

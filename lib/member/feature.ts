@@ -22,7 +22,7 @@ export interface Feature {
   /** Keeps changes in the store until it has passed them on. */
   readonly changeFeed?: ChangeFeed
   /** Takes part in the life of the member. */
-  readonly life?: Lifecycle
+  readonly lifecycle?: Lifecycle
 }
 
 /** The steps of a member, in their order. Each step runs for one feature after the other. */
@@ -65,14 +65,14 @@ export class ExtensionPoints {
   readonly calls: FeatureCalls = { ...NO_CALLS }
   readonly changeRules: ChangeRules[] = []
   readonly loadRules: LoadRules = { ...PLAIN_LOADS }
-  readonly lives: Lifecycle[] = []
+  readonly lifecycles: Lifecycle[] = []
 
-  register({ calls, changes, loads, changeFeed, life }: Feature, store: Pick<Store, 'retainChangesFor'>): void {
+  register({ calls, changes, loads, changeFeed, lifecycle }: Feature, store: Pick<Store, 'retainChangesFor'>): void {
     fill(this.calls, NO_CALLS, calls)
     fill(this.loadRules, PLAIN_LOADS, loads)
     if (changes !== undefined) this.changeRules.push(changes)
     if (changeFeed !== undefined) store.retainChangesFor(changeFeed)
-    if (life !== undefined) this.lives.push(life)
+    if (lifecycle !== undefined) this.lifecycles.push(lifecycle)
   }
 }
 

@@ -39,8 +39,8 @@ export function leaveAtExit({ near, membership, outbox }: Modules): void {
 }
 
 /** A feature has work left. */
-export function isBusy({ lives }: Modules): boolean {
-  return lives.some(life => life.isBusy?.())
+export function isBusy({ lifecycles }: Modules): boolean {
+  return lifecycles.some(lifecycle => lifecycle.isBusy?.())
 }
 
 /**
@@ -48,29 +48,29 @@ export function isBusy({ lives }: Modules): boolean {
  * others.
  */
 async function resign(modules: Modules, deadlineMs: number): Promise<Rebalanced> {
-  const { clock, settings, topology, membership, partitions, lives, callTracker, near } = modules
+  const { clock, settings, topology, membership, replicator, lifecycles, callTracker, near } = modules
   const untilMs = clock.monotonic() + deadlineMs
   topology.state = 'leaving'
   const haveCallsEnded = callTracker.watch()
-  for (const life of lives) life.leaving?.(deadlineMs)
+  for (const lifecycle of lifecycles) lifecycle.leaving?.(deadlineMs)
   membership.planWeight(0)
   const hasOthers = topology.dataMembers().length > 1
   // Without a weight, this member has no keys to move. It would only wait for the copies of a newcomer.
-  if (hasOthers && membership.self.weight > 0) await partitions.prepare(0, untilMs - deadlineMs / 2)
+  if (hasOthers && membership.self.weight > 0) await replicator.prepare(0, untilMs - deadlineMs / 2)
   // If all members leave, one that waited would become primary of everything (replication.md P5).
   const mayGoOn = (): boolean => haveCallsEnded() || (hasOthers && topology.nextTable().ids.length === 0)
   if (!mayGoOn()) await waitUntil(clock, untilMs - deadlineMs / 2, mayGoOn)
-  for (const life of lives) life.callsEnded?.()
-  const mayResign = (): boolean => topology.hasSuccessor() && !lives.some(life => life.needsPrimary?.())
+  for (const lifecycle of lifecycles) lifecycle.callsEnded?.()
+  const mayResign = (): boolean => topology.hasSuccessor() && !lifecycles.some(lifecycle => lifecycle.needsPrimary?.())
   if (!mayResign()) await waitUntil(clock, untilMs - deadlineMs / 5, mayResign)
-  for (const life of lives) life.resigning?.()
-  const held = partitions.held()
+  for (const lifecycle of lifecycles) lifecycle.resigning?.()
+  const held = replicator.held()
   if (settings.weight > 0) {
     // Until all members know of this, a clear may reach this one neither from its caller nor from a primary.
     near.stop()
     membership.resign()
   }
-  for (const life of lives) await life.resigned?.()
+  for (const lifecycle of lifecycles) await lifecycle.resigned?.()
   return held
 }
 
@@ -78,21 +78,21 @@ async function resign(modules: Modules, deadlineMs: number): Promise<Rebalanced>
  * Waits until the open calls of this member have completed, and the loads for which other members wait. Otherwise those
  * members would have to call the origin again.
  */
-async function finishCalls({ clock, client, singleFlight, leasedLoads }: Modules, untilMs: number): Promise<void> {
+async function finishCalls({ clock, client, singleFlight, leasedLoadRunner }: Modules, untilMs: number): Promise<void> {
   const hasOpenCalls = client.watch()
-  await waitUntil(clock, untilMs, () => singleFlight.awaited + leasedLoads.size === 0 && !hasOpenCalls())
+  await waitUntil(clock, untilMs, () => singleFlight.awaited + leasedLoadRunner.size === 0 && !hasOpenCalls())
 }
 
 /** Gives the records to other members, and says goodbye. */
 async function handOver(modules: Modules, untilMs: number, extraMs: number, held: Rebalanced): Promise<LeaveResult> {
-  const { clock, store, membership, partitions, links, gates, reads, near } = modules
-  await partitions.handOver(untilMs, extraMs, held)
+  const { clock, store, membership, replicator, links, gates, readCoalescer, near } = modules
+  await replicator.handOver(untilMs, extraMs, held)
   // Other members count the origin calls of this one only while it is linked. So these calls must complete first.
   if (links.peers().length > 0) await waitUntil(clock, untilMs, () => gates.running === 0)
   // No new work comes, because other members are primary now.
-  await waitUntil(clock, untilMs, () => !isBusy(modules) && !reads.isHandingOut)
+  await waitUntil(clock, untilMs, () => !isBusy(modules) && !readCoalescer.isHandingOut)
   // The last member may have got a successor meanwhile.
-  const remaining = await partitions.handOver(untilMs, extraMs, held)
+  const remaining = await replicator.handOver(untilMs, extraMs, held)
   const hasHandedOver = store.size === 0
   const leftMs = untilMs - clock.monotonic()
   near.stop()

@@ -30,7 +30,7 @@ const WRITES_MAX = 10_000
 
 export type SplitWarningDeps = Pick<
   Modules,
-  'clock' | 'throttledLog' | 'settings' | 'topology' | 'membership' | 'partitions'
+  'clock' | 'throttledLog' | 'settings' | 'topology' | 'membership' | 'replicator'
 >
 
 /** Members that were lost at about the same time. */
@@ -56,7 +56,7 @@ export class SplitWarning {
 
   constructor(deps: SplitWarningDeps) {
     this.#deps = deps
-    deps.partitions.lost.on(({ record, isApart }) => {
+    deps.replicator.lost.on(({ record, isApart }) => {
       if (isApart) this.#writeLost(record)
     })
   }
@@ -128,7 +128,7 @@ export class SplitWarning {
   }
 
   #meet(): Reunion {
-    const isSyncing = (): boolean => this.#deps.partitions.syncing > 0
+    const isSyncing = (): boolean => this.#deps.replicator.syncing > 0
     this.#whenSettled(SETTLE_MS, isSyncing, () => this.#tell())
     return { members: 0, writes: new Set(), caches: new Set() }
   }

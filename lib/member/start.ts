@@ -19,38 +19,38 @@ const WEIGHTLESS_MS_MAX = 10 * 60_000
 export async function joinMesh({
   transport,
   links,
-  partitions,
+  replicator,
   membership,
-  lives
+  lifecycles
 }: Modules): Promise<string | undefined> {
   const addresses = await transport.start(links)
-  partitions.start()
+  replicator.start()
   await membership.join(addresses)
   let placementId: string | undefined
-  for (const life of lives) placementId = (await life.joined?.()) ?? placementId
+  for (const lifecycle of lifecycles) placementId = (await lifecycle.joined?.()) ?? placementId
   return placementId
 }
 
 export async function beginToServe(modules: Modules, placementId: string | undefined): Promise<void> {
-  const { clock, log, lives } = modules
+  const { clock, log, lifecycles } = modules
   // After the pause, nobody waits for the copies any more, so an error would be lost.
   const taking = takeWeight(modules, placementId).catch((err: unknown) =>
     log.error({ err }, 'This member could not take its keys, and the others keep them. Restart it.')
   )
   await Promise.race([taking, pause(clock, placementId === undefined ? COPY_MS_MAX : RETURN_MS_MAX)])
-  for (const life of lives) await life.serving?.()
+  for (const lifecycle of lifecycles) await lifecycle.serving?.()
 }
 
 /** This member gets copies first, and partitions after that. Then they can answer at once. */
 async function takeWeight(
-  { clock, settings, partitions, membership }: Modules,
+  { clock, settings, replicator, membership }: Modules,
   placementId: string | undefined
 ): Promise<void> {
   const { weight } = settings
   if (weight === 0) return
-  await partitions.prepare(weight, clock.monotonic() + WEIGHTLESS_MS_MAX, placementId !== undefined)
+  await replicator.prepare(weight, clock.monotonic() + WEIGHTLESS_MS_MAX, placementId !== undefined)
   membership.takeWeight(weight, placementId)
   // All others come back too, and until then a read would have to load what they bring.
   if (placementId !== undefined)
-    await waitUntil(clock, clock.monotonic() + RETURN_MS_MAX, () => partitions.syncing === 0)
+    await waitUntil(clock, clock.monotonic() + RETURN_MS_MAX, () => replicator.syncing === 0)
 }

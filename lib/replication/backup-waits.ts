@@ -90,7 +90,7 @@ class LogWatermark {
 
   /** A partition that this member has lost counts too, until its new primary has the entries. */
   #copiesOf({ partition, position }: Written): { readonly held: number; readonly needed: number } {
-    if (partition.role !== 'follower') return partition.followers.copiesOf(position, this.#acks)
+    if (partition.role !== 'follower') return partition.progressTracker.copiesOf(position, this.#acks)
     return { held: partition.isUnacknowledged ? 0 : this.#acks, needed: this.#acks }
   }
 }

@@ -40,7 +40,7 @@ const LATE_MS = 250
 
 export interface FollowerStreamDeps extends Pick<Context, 'clock' | 'client' | 'stats'> {
   readonly store: Pick<Store, 'countOf'>
-  readonly fullBackups: BackupPressure
+  readonly backupPressure: BackupPressure
   readonly pace: RateLimiter
   readonly sentTombstones: SentTombstones
   /** How long followers that lag behind still have to wait. */
@@ -93,7 +93,7 @@ export class FollowerStream {
 
   /** The partition has something for the follower. An urgent part does not wait behind copies. */
   note(partition: Partition, isUrgent = false): void {
-    if (isUrgent || partition.followers.isInSyncAt(this.#peer)) return this.#noteChanged(partition)
+    if (isUrgent || partition.progressTracker.isInSyncAt(this.#peer)) return this.#noteChanged(partition)
     this.#lagging.add(partition)
     this.schedule()
   }
@@ -177,7 +177,7 @@ export class FollowerStream {
     for (const partition of from) {
       if (bytes >= bytesMax || parts.length === BATCH_PARTS_MAX) break
       taken.push(partition)
-      const part = partition.followers.partFor(this.#peer, bytesMax - bytes, this.#copies.copy)
+      const part = partition.progressTracker.partFor(this.#peer, bytesMax - bytes, this.#copies.copy)
       if (part === undefined) continue
       parts.push(part)
       bytes += bytesOfPart(part) + this.#droppedBy(part) * DROPPED_RECORD_BYTES
@@ -238,7 +238,7 @@ export class FollowerStream {
   }
 
   #answered({ parts, tombstones, next }: Batch, reply: MessageOf<'followed'>): void {
-    const { sentTombstones, fullBackups, onEpoch, onReceipt } = this.#deps
+    const { sentTombstones, backupPressure, onEpoch, onReceipt } = this.#deps
     sentTombstones.sent(this.#peer, tombstones)
     sentTombstones.heard(reply.tombstones)
     if (next !== undefined) return this.#begin(next)
@@ -251,7 +251,7 @@ export class FollowerStream {
       if (receipt !== 'held') this.#sentRecords.forget()
       onReceipt(part, receipt)
     }
-    if (reply.memoryIfFull > 0) fullBackups.makeRoom(this.#peer, reply.memoryIfFull, bytesOfRecords(parts))
+    if (reply.memoryIfFull > 0) backupPressure.makeRoom(this.#peer, reply.memoryIfFull, bytesOfRecords(parts))
     this.schedule()
   }
 }

@@ -19,7 +19,7 @@ const FULL_RETRY_MS = 60_000
 export interface FollowerStreamsDeps
   extends Omit<FollowerStreamDeps, 'restMs' | 'isNextPrimary' | 'isAwaited' | 'onEpoch' | 'onReceipt'>,
     Pick<Context, 'links' | 'topology'> {
-  readonly takeovers: Pick<TakeoverScheduler, 'heardEpoch' | 'contested'>
+  readonly takeoverScheduler: Pick<TakeoverScheduler, 'heardEpoch' | 'contested'>
   readonly acks: Pick<WriteAcks, 'isAwaited'>
   readonly partitionAt: (number: number) => Partition
 }
@@ -42,7 +42,7 @@ export class FollowerStreams {
   }
 
   #open(peer: PeerId): FollowerStream {
-    const { clock, acks, takeovers, topology } = this.#deps
+    const { clock, acks, takeoverScheduler, topology } = this.#deps
     const latestMs = clock.monotonic() + NEWCOMER_REST_MS_MAX
     const isNewcomer = (): boolean => clock.monotonic() < latestMs && !topology.table().has(peer)
     const stream = new FollowerStream(peer, {
@@ -50,7 +50,7 @@ export class FollowerStreams {
       restMs: () => (isNewcomer() ? this.#newcomersFromMs : this.#copyFromMs) - clock.monotonic(),
       isNextPrimary: partition => topology.nextTable().primary(partition) === peer,
       isAwaited: () => acks.isAwaited,
-      onEpoch: stamp => takeovers.heardEpoch(stamp),
+      onEpoch: stamp => takeoverScheduler.heardEpoch(stamp),
       onReceipt: (part, receipt) => this.#received(peer, part, receipt)
     })
     this.#streams.set(peer, stream)
@@ -58,12 +58,12 @@ export class FollowerStreams {
   }
 
   #received(peer: PeerId, part: Part, receipt: Receipt): void {
-    const { clock, takeovers, partitionAt } = this.#deps
+    const { clock, takeoverScheduler, partitionAt } = this.#deps
     const partition = partitionAt(part.partition)
     const isCurrent = isSameEpoch(part.epoch, partition.promised)
-    partition.followers.received(peer, part, receipt)
-    if (receipt === 'refused' && isCurrent) takeovers.contested(partition, peer)
-    if (receipt === 'full') clock.after(FULL_RETRY_MS, () => partition.followers.retryFullBackup(peer))
+    partition.progressTracker.received(peer, part, receipt)
+    if (receipt === 'refused' && isCurrent) takeoverScheduler.contested(partition, peer)
+    if (receipt === 'full') clock.after(FULL_RETRY_MS, () => partition.progressTracker.retryFullBackup(peer))
   }
 
   /** Sends the changes that were gathered, if a caller waits for followers. */
@@ -79,7 +79,7 @@ export class FollowerStreams {
     this.#newcomersFromMs = this.#deps.clock.monotonic() + REST_MS
     const isOnlyUnplaced = before === after && joined.length + departed.length > 0
     if (!isOnlyUnplaced) this.#copyFromMs = this.#newcomersFromMs
-    this.#deps.fullBackups.tableChanged(isOnlyUnplaced)
+    this.#deps.backupPressure.tableChanged(isOnlyUnplaced)
   }
 
   /** See `FollowerStream.isLate`. A member without a stream gets nothing, so it is late too. */

@@ -46,7 +46,7 @@ export interface LogFetcherDeps extends Pick<Context, 'clock' | 'client' | 'stat
 interface Fetch {
   readonly partition: Partition
   readonly peer: PeerId
-  readonly lack: LogGap
+  readonly gap: LogGap
   readonly stamp: number
   from: number
 }
@@ -106,7 +106,7 @@ export class LogFetcher {
     const { client, topology, sentTombstones, clock } = this.#deps
     const askAgain = (): void => {
       for (const partition of partitions)
-        if (partition.promised.stamp === stamp && partition.followers.phaseOf(peer) === 'asked')
+        if (partition.promised.stamp === stamp && partition.progressTracker.phaseOf(peer) === 'asked')
           this.ask(partition, peer)
     }
     const held = this.#held.get(peer)
@@ -163,10 +163,10 @@ export class LogFetcher {
     }
   }
 
-  fetch(partition: Partition, peer: PeerId, lack: LogGap): void {
+  fetch(partition: Partition, peer: PeerId, gap: LogGap): void {
     this.#moved.partitions++
-    const fetch = { partition, peer, lack, stamp: partition.promised.stamp, from: 0 }
-    this.#latest.set(partition.followers.find(peer) as ReplicaProgress, fetch)
+    const fetch = { partition, peer, gap, stamp: partition.promised.stamp, from: 0 }
+    this.#latest.set(partition.progressTracker.find(peer) as ReplicaProgress, fetch)
     this.#enqueue(fetch)
   }
 
@@ -211,11 +211,11 @@ export class LogFetcher {
 
   #begin(fetch: Fetch): void {
     const { client, pace } = this.#deps
-    const { partition, peer, lack, stamp, from } = fetch
+    const { partition, peer, gap, stamp, from } = fetch
     if (!this.#isWanted(fetch)) return this.#continue()
     this.#running++
     const page = { from, bytesMax: pace.chunkBytes }
-    const request = { type: 'fetch', stamp, partition: partition.number, ...lack, ...page } as const
+    const request = { type: 'fetch', stamp, partition: partition.number, ...gap, ...page } as const
     const end = (): void => {
       this.#running--
       this.#continue()
@@ -231,7 +231,7 @@ export class LogFetcher {
 
   #isWanted(fetch: Fetch): boolean {
     const { partition, peer, stamp } = fetch
-    const other = partition.followers.find(peer)
+    const other = partition.progressTracker.find(peer)
     if (other === undefined || this.#latest.get(other) !== fetch) return false
     return partition.promised.stamp === stamp && (other.phase === 'copying' || other.phase === 'merging')
   }

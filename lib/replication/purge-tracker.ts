@@ -12,7 +12,7 @@ import type { Partition } from './state/partition.ts'
 
 export interface PurgeTrackerDeps {
   readonly store: Store
-  readonly reminders: Pick<PeriodicNotices, 'givenUp'>
+  readonly periodicNotices: Pick<PeriodicNotices, 'givenUp'>
   readonly partitionAt: (number: number) => Partition
   readonly onChanged: (record: StoredRecord) => void
 }
@@ -63,7 +63,7 @@ export class PurgeTracker implements RemovalListener {
 
   givenUp(partition: number, bytes: number): void {
     this.#deps.partitionAt(partition).dropped()
-    this.#deps.reminders.givenUp(partition, bytes)
+    this.#deps.periodicNotices.givenUp(partition, bytes)
     this.emptied.emit(partition)
   }
 

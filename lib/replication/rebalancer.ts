@@ -144,7 +144,7 @@ export class Rebalancer {
   #isPrepared(): boolean {
     const { topology, self, partitionAt, allowsWeight } = this.#deps
     const isPrepared = (number: number): boolean =>
-      partitionAt(number).log.isEmpty || partitionAt(number).followers.isPrepared()
+      partitionAt(number).log.isEmpty || partitionAt(number).progressTracker.isPrepared()
     return allowsWeight() && topology.table().partitionsOf(self).every(isPrepared)
   }
 }

@@ -21,10 +21,10 @@ const PAGE_BYTES_MAX = 512 * 1024
 
 export interface ReplicaHandlerDeps extends Pick<Context, 'clock' | 'server' | 'stats' | 'topology'> {
   readonly store: Store
-  readonly fullBackups: BackupPressure
+  readonly backupPressure: BackupPressure
   readonly dedupTable: DedupTable
   readonly sentTombstones: SentTombstones
-  readonly takeovers: Pick<TakeoverScheduler, 'heardEpoch' | 'lastEpochStamp'>
+  readonly takeoverScheduler: Pick<TakeoverScheduler, 'heardEpoch' | 'lastEpochStamp'>
   readonly partitionAt: (number: number) => Partition
 }
 
@@ -49,8 +49,8 @@ export class ReplicaHandler {
       return {
         type: 'followed',
         receipts: parts.map(part => this.#follow(peer, part)),
-        memoryIfFull: deps.fullBackups.memoryIfFull,
-        lastEpoch: this.#deps.takeovers.lastEpochStamp,
+        memoryIfFull: deps.backupPressure.memoryIfFull,
+        lastEpoch: this.#deps.takeoverScheduler.lastEpochStamp,
         tombstones: this.#deps.sentTombstones.answerTo(peer)
       }
     })
@@ -79,7 +79,7 @@ export class ReplicaHandler {
     if (part.partition >= PARTITIONS) return 'refused'
     // The primary takes this process for the one before it. The files would replace the records in this part.
     if (this.#askers !== undefined) return 'behind'
-    this.#deps.takeovers.heardEpoch(part.epoch.stamp)
+    this.#deps.takeoverScheduler.heardEpoch(part.epoch.stamp)
     if (isRelease(part)) stats.recordsHandedOverTotal += store.countOf(part.partition, 0)
     const whole = completed(part, store)
     if (whole === undefined) return 'behind'
@@ -105,7 +105,7 @@ export class ReplicaHandler {
     const { dedupTable, topology } = this.#deps
     this.#deps.sentTombstones.heard(tombstones)
     const epoch = { stamp, member: peer }
-    this.#deps.takeovers.heardEpoch(stamp)
+    this.#deps.takeoverScheduler.heardEpoch(stamp)
     const refused: number[] = []
     const states: MessageOf<'states'>['states'][number][] = []
     for (const number of partitions) {
@@ -119,7 +119,7 @@ export class ReplicaHandler {
       refused,
       lost: request.isNew ? topology.losses.lostIn(partitions) : [],
       stall: request.isNew ? topology.losses.lastStall() : undefined,
-      lastEpoch: this.#deps.takeovers.lastEpochStamp,
+      lastEpoch: this.#deps.takeoverScheduler.lastEpochStamp,
       writers: dedupTable.openNumbers(),
       tombstones: this.#deps.sentTombstones.answerTo(peer)
     }

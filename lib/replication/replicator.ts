@@ -79,20 +79,20 @@ export class Replicator {
   readonly logGrown = new Signal<StoredRecord>()
   /** Records behind this position have left the log. It may grow again, and then does not show that. */
   readonly cut = new Signal<{ readonly partition: number; readonly position: number }>()
-  readonly removals: PurgeTracker
+  readonly purgeTracker: PurgeTracker
   /** A member that reads its files holds these requests back. */
-  readonly requests: Pick<ReplicaHandler, 'hold' | 'release'>
+  readonly replicaHandler: Pick<ReplicaHandler, 'hold' | 'release'>
   readonly #deps: ReplicatorDeps
   readonly #partitions: Partition[]
   /** The partitions that this member is primary of, or takes over. */
   readonly #own = new Set<Partition>()
-  readonly #syncing: SyncWaiters
+  readonly #syncWaiters: SyncWaiters
   readonly #streams: FollowerStreams
-  readonly #reminders: PeriodicNotices
-  readonly #takeovers: TakeoverScheduler
-  readonly #inquiries: LogFetcher
-  readonly #lastChanges: ShutdownFlush
-  readonly #planned: Rebalancer
+  readonly #periodicNotices: PeriodicNotices
+  readonly #takeoverScheduler: TakeoverScheduler
+  readonly #logFetcher: LogFetcher
+  readonly #shutdownFlush: ShutdownFlush
+  readonly #rebalancer: Rebalancer
   readonly #acks: WriteAcks
   readonly #log: StoreLog
   readonly #sentTombstones: SentTombstones
@@ -104,32 +104,32 @@ export class Replicator {
     const { clock, store, topology, links } = deps
     this.#sentTombstones = new SentTombstones(deps)
     const partitionAt = (number: number): Partition => this.#at(number)
-    this.#syncing = new SyncWaiters(deps)
-    this.#takeovers = new TakeoverScheduler({ ...deps, partitionAt, syncing: this.#syncing.partitions })
+    this.#syncWaiters = new SyncWaiters(deps)
+    this.#takeoverScheduler = new TakeoverScheduler({ ...deps, partitionAt, syncing: this.#syncWaiters.partitions })
     this.#acks = new WriteAcks(deps)
-    this.#planned = new Rebalancer({ ...deps, partitionAt })
+    this.#rebalancer = new Rebalancer({ ...deps, partitionAt })
     const pace = new RateLimiter(clock, deps.bytesPerSecond)
-    const fullBackups = new BackupPressure(deps)
+    const backupPressure = new BackupPressure(deps)
     const shared = {
       ...deps,
       pace,
-      fullBackups,
+      backupPressure,
       sentTombstones: this.#sentTombstones,
-      takeovers: this.#takeovers,
+      takeoverScheduler: this.#takeoverScheduler,
       partitionAt
     }
     this.#streams = new FollowerStreams({ ...shared, acks: this.#acks })
-    this.#reminders = new PeriodicNotices({ ...shared, streams: this.#streams })
-    this.removals = new PurgeTracker({
+    this.#periodicNotices = new PeriodicNotices({ ...shared, streams: this.#streams })
+    this.purgeTracker = new PurgeTracker({
       ...shared,
-      reminders: this.#reminders,
+      periodicNotices: this.#periodicNotices,
       onChanged: record => this.changed(record)
     })
-    this.#inquiries = new LogFetcher({
+    this.#logFetcher = new LogFetcher({
       ...shared,
-      hasCallers: partition => this.#syncing.hasCallers(partition),
-      onContested: (partition, peer) => this.#takeovers.contested(partition, peer),
-      onEpoch: stamp => this.#takeovers.heardEpoch(stamp),
+      hasCallers: partition => this.#syncWaiters.hasCallers(partition),
+      onContested: (partition, peer) => this.#takeoverScheduler.contested(partition, peer),
+      onEpoch: stamp => this.#takeoverScheduler.heardEpoch(stamp),
       onMoved: moved => this.rebalanced.emit(moved)
     })
     this.#log = new StoreLog({
@@ -137,7 +137,7 @@ export class Replicator {
       onMerged: record => this.merged.emit(record),
       onLost: (record, isApart) => this.lost.emit({ record, isApart }),
       onReplaced: record => this.#acks.replaced(this.#at(record.partition), record),
-      onDropped: record => this.removals.dropped.emit(record),
+      onDropped: record => this.purgeTracker.dropped.emit(record),
       onCut: (partition, position) => this.cut.emit({ partition, position })
     })
     const partitionDeps: PartitionDeps = {
@@ -146,22 +146,22 @@ export class Replicator {
       log: this.#log,
       replicasOf: (partition, backups) => topology.replicasOf(partition, backups),
       nextReplicasOf: partition => risersIn(topology.nextTable(), topology.table(), partition),
-      ask: (partition, peer) => this.#inquiries.ask(partition, peer),
-      fetch: (partition, peer, lack) => this.#inquiries.fetch(partition, peer, lack),
+      ask: (partition, peer) => this.#logFetcher.ask(partition, peer),
+      fetch: (partition, peer, gap) => this.#logFetcher.fetch(partition, peer, gap),
       follow: (partition, peer, isUrgent) =>
         this.#streams.to(peer)?.note(partition, isUrgent || this.#acks.needs(partition, peer)),
       progressed: partition => this.#progressed(partition),
       confirmed: partition => this.#acks.progressed(partition)
     }
     this.#partitions = Array.from({ length: PARTITIONS }, (_, number) => new Partition(number, partitionDeps))
-    this.#lastChanges = new ShutdownFlush({ ...shared, partitions: this.#partitions })
+    this.#shutdownFlush = new ShutdownFlush({ ...shared, partitions: this.#partitions })
     links.listen(['surplus'], (peer, { partitions }) => {
-      for (const number of partitions) if (number < PARTITIONS) this.#at(number).followers.heldBy(peer)
+      for (const number of partitions) if (number < PARTITIONS) this.#at(number).progressTracker.heldBy(peer)
     })
     links.listen(['capacityFreed'], (peer, { partitions }) => {
-      for (const number of partitions) if (number < PARTITIONS) this.#at(number).followers.capacityFreed(peer)
+      for (const number of partitions) if (number < PARTITIONS) this.#at(number).progressTracker.capacityFreed(peer)
     })
-    this.requests = new ReplicaHandler(shared)
+    this.replicaHandler = new ReplicaHandler(shared)
     answerBackupWaits({ ...deps, partitionAt })
   }
 
@@ -174,7 +174,7 @@ export class Replicator {
     const nowMs = this.#deps.meshClock.now()
     if (this.#startedMs <= nowMs) return
     this.#startedMs = nowMs
-    if (this.#own.size > 0) this.#takeovers.take([...this.#own].map(({ number }) => number))
+    if (this.#own.size > 0) this.#takeoverScheduler.take([...this.#own].map(({ number }) => number))
   }
 
   start(): void {
@@ -186,8 +186,8 @@ export class Replicator {
 
   stop(): void {
     this.#cancelTick()
-    this.#takeovers.stop()
-    this.#inquiries.stop()
+    this.#takeoverScheduler.stop()
+    this.#logFetcher.stop()
     this.#streams.stop()
   }
 
@@ -214,12 +214,12 @@ export class Replicator {
 
   /** Tells all data members of the range tombstones now. False if one of them has not answered in time. */
   spreadTombstones(timeoutMs: number): Promise<boolean> {
-    return this.#reminders.spreadTombstones(timeoutMs)
+    return this.#periodicNotices.spreadTombstones(timeoutMs)
   }
 
   /** Other members may have records of this partition that are not here yet. */
   isSyncing(partition: number): boolean {
-    return this.#syncing.partitions.size > 0 && this.#syncing.partitions.has(this.#at(partition))
+    return this.#syncWaiters.partitions.size > 0 && this.#syncWaiters.partitions.has(this.#at(partition))
   }
 
   /** This member has begun its epoch, so its log counts. */
@@ -230,13 +230,13 @@ export class Replicator {
   /** This member has the last changes of the previous primary too, so it can make changes. */
   isCaughtUp(partition: number): boolean {
     // Each write asks this. Nearly always, no partition is syncing.
-    return this.#syncing.partitions.size === 0 ? this.isTaken(partition) : this.#at(partition).isCaughtUp
+    return this.#syncWaiters.partitions.size === 0 ? this.isTaken(partition) : this.#at(partition).isCaughtUp
   }
 
   /** Other members may have a newer record, and must be heard first. */
   mayBeOld({ partition }: StoredRecord): boolean {
     // Each read asks this. Nearly always, no partition is syncing.
-    if (this.#syncing.partitions.size === 0) return false
+    if (this.#syncWaiters.partitions.size === 0) return false
     const { isCaughtUp, mayAnswer } = this.#at(partition)
     return !isCaughtUp && !mayAnswer
   }
@@ -244,10 +244,10 @@ export class Replicator {
   /** Calls `onEnd` when the partition is that far, or after the timeout. False if there is nothing to wait for. */
   whenReady(number: number, until: Readiness, timeoutMs: number, onEnd: (isReady: boolean) => void): boolean {
     const partition = this.#at(number)
-    if (!this.#syncing.partitions.has(partition)) return false
-    this.#syncing.wait(partition, until, timeoutMs, onEnd)
-    this.#inquiries.want(partition)
-    this.#takeovers.want(number)
+    if (!this.#syncWaiters.partitions.has(partition)) return false
+    this.#syncWaiters.wait(partition, until, timeoutMs, onEnd)
+    this.#logFetcher.want(partition)
+    this.#takeoverScheduler.want(number)
     return true
   }
 
@@ -255,7 +255,7 @@ export class Replicator {
   awaitsOnlyCutOff(number: number): boolean {
     const { topology } = this.#deps
     const partition = this.#at(number)
-    const { awaited } = partition.followers
+    const { awaited } = partition.progressTracker
     return partition.isCaughtUp && awaited.length > 0 && awaited.every(id => topology.isCutOff(id))
   }
 
@@ -272,7 +272,7 @@ export class Replicator {
   /** This log was here when the process before this one exited. */
   restored(partition: number, log: LogState): void {
     this.#at(partition).restored(log)
-    this.#takeovers.restored(lastEpoch(log.history).stamp)
+    this.#takeoverScheduler.restored(lastEpoch(log.history).stamp)
   }
 
   // ── for reads of a backup ──
@@ -307,14 +307,14 @@ export class Replicator {
     // Partitions that are won now ask the new members anyway, so only the others must hear of them.
     const kept = [...this.#own]
     if (!before.has(self)) this.#markUnawaited(won)
-    if (won.length > 0) this.#takeovers.win(won, apartFromMs, before.ids.length === 0)
+    if (won.length > 0) this.#takeoverScheduler.win(won, apartFromMs, before.ids.length === 0)
     this.#streams.rest(change)
     const newcomers = joined.filter(id => id !== self)
     // From now on, others may write to a member that has its weight.
     const placed = after.ids.filter(id => !before.has(id))
     for (const partition of kept) partition.othersChanged(newcomers, departed, placed)
     this.#acks.changed()
-    this.#lastChanges.tableChanged()
+    this.#shutdownFlush.tableChanged()
   }
 
   #markUnawaited(won: readonly number[]): void {
@@ -324,7 +324,7 @@ export class Replicator {
   #resign(lost: readonly number[]): void {
     for (const number of lost) {
       const partition = this.#at(number)
-      this.#takeovers.lose(number)
+      this.#takeoverScheduler.lose(number)
       this.#deps.store.setRole(number, false)
       partition.handOver(this.#deps.topology.primaryOf(number))
       // It may have resigned before, when the next primary began its epoch.
@@ -337,7 +337,7 @@ export class Replicator {
     // The peer may be another process now, which lacks what is here.
     for (const partition of this.#partitions) if (partition.promised.member === peer) partition.isInSync = false
     const isJoining = this.#isJoining(peer)
-    for (const partition of [...this.#own]) partition.followers.linked(peer, isJoining)
+    for (const partition of [...this.#own]) partition.progressTracker.linked(peer, isJoining)
     this.#acks.changed()
   }
 
@@ -375,29 +375,29 @@ export class Replicator {
     const { topology, self } = this.#deps
     if (hasStalled) {
       for (const partition of this.#partitions) partition.isDoubted = true
-      this.#takeovers.woke()
+      this.#takeoverScheduler.woke()
     }
-    this.#takeovers.take(topology.table().partitionsOf(self))
+    this.#takeoverScheduler.take(topology.table().partitionsOf(self))
   }
 
   /** This member trusts its view again, so callers may go on. */
   certain(): void {
-    for (const partition of this.#syncing.awaited()) this.#progressed(partition)
+    for (const partition of this.#syncWaiters.awaited()) this.#progressed(partition)
   }
 
   #progressed(partition: Partition): void {
     if (partition.role !== 'follower') this.#own.add(partition)
     else if (this.#own.delete(partition)) this.resigned.emit(partition.number)
-    this.#syncing.update(partition)
+    this.#syncWaiters.update(partition)
     this.#acks.progressed(partition)
-    this.#syncing.wake(partition)
+    this.#syncWaiters.wake(partition)
   }
 
   #tick(): void {
     const { topology, clock } = this.#deps
-    this.#takeovers.retake()
-    if (this.syncing === 0 && topology.table().ids.includes(topology.self)) this.#takeovers.completed()
-    this.#reminders.tick()
+    this.#takeoverScheduler.retake()
+    if (this.syncing === 0 && topology.table().ids.includes(topology.self)) this.#takeoverScheduler.completed()
+    this.#periodicNotices.tick()
     this.#cancelTick = clock.after(topology.isLeaving() ? TICK_MS_LEAVING : TICK_MS, () => this.#tick())
   }
 
@@ -405,16 +405,16 @@ export class Replicator {
 
   /** Resolves when this member can have this weight and nobody lacks a copy, or at the deadline. */
   async prepare(weight: number, untilMs: number, hasReturned = false): Promise<void> {
-    await this.#planned.prepare(weight, untilMs, hasReturned)
+    await this.#rebalancer.prepare(weight, untilMs, hasReturned)
     if (weight > 0 && this.#deps.store.size > 0) this.rebalanced.emit(this.held())
   }
 
   get syncing(): number {
-    return this.#syncing.partitions.size
+    return this.#syncWaiters.partitions.size
   }
 
   get pendingTransfers(): number {
-    return this.#inquiries.pending
+    return this.#logFetcher.pending
   }
 
   /** The share of this primary's partitions that are not syncing. */
@@ -428,13 +428,13 @@ export class Replicator {
     const { store, topology } = this.#deps
     const isLate = (peer: PeerId): boolean => this.#streams.isLate(peer)
     const lacksCopy = (number: number): boolean => {
-      const { followers, isUnread, isDoubted, isInSync } = this.#at(number)
+      const { progressTracker, isUnread, isDoubted, isInSync } = this.#at(number)
       // After a split, a stall or a start from files, the primary may not have fetched what is here.
-      return topology.isPrimaryOf(number) ? !followers.isBackedUp(isLate) : isUnread || (isDoubted && !isInSync)
+      return topology.isPrimaryOf(number) ? !progressTracker.isBackedUp(isLate) : isUnread || (isDoubted && !isInSync)
     }
     const hasOthers = topology.table().ids.length > 1
-    const needsCopy = ({ number, followers }: Partition): boolean =>
-      store.countOf(number, 1) > 0 || (hasOthers && topology.isPrimaryOf(number) && followers.has(1))
+    const needsCopy = ({ number, progressTracker }: Partition): boolean =>
+      store.countOf(number, 1) > 0 || (hasOthers && topology.isPrimaryOf(number) && progressTracker.has(1))
     return this.#partitions.filter(partition => needsCopy(partition) && lacksCopy(partition.number)).length
   }
 
@@ -460,7 +460,7 @@ export class Replicator {
     // A successor that lacks these records would serve the old values in its files (replication.md P6).
     const isLate = (): boolean =>
       clock.monotonic() >= untilMs && !topology.nextTable().ids.some(id => topology.isReachable(id))
-    const isDone = (): boolean => ((store.size === 0 && !isAwaited()) || isAlone()) && this.#lastChanges.areSent
+    const isDone = (): boolean => ((store.size === 0 && !isAwaited()) || isAlone()) && this.#shutdownFlush.areSent
     await waitUntil(clock, untilMs + extraMs, () => isDone() || isLate())
     const kept = this.held()
     const moved = (unit: keyof Rebalanced): number => Math.max(0, before[unit] - kept[unit])

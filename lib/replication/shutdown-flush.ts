@@ -25,7 +25,7 @@ const RETRY_MS = 20
 
 export interface ShutdownFlushDeps extends Pick<Context, 'self' | 'clock' | 'meshClock' | 'client' | 'topology'> {
   readonly partitions: readonly Partition[]
-  readonly takeovers: Pick<TakeoverScheduler, 'heardEpoch' | 'nextEpoch'>
+  readonly takeoverScheduler: Pick<TakeoverScheduler, 'heardEpoch' | 'nextEpoch'>
   readonly sentTombstones: SentTombstones
 }
 
@@ -60,17 +60,17 @@ export class ShutdownFlush {
   }
 
   async #tryToSend(peer: PeerId): Promise<boolean> {
-    const { meshClock, topology, takeovers, sentTombstones } = this.#deps
+    const { meshClock, topology, takeoverScheduler, sentTombstones } = this.#deps
     const partitions = this.#deps.partitions.filter(({ isUnread }) => isUnread).map(({ number }) => number)
     if (partitions.length === 0) return true
-    const epoch = takeovers.nextEpoch(meshClock.now())
+    const epoch = takeoverScheduler.nextEpoch(meshClock.now())
     const hashes = { viewHash: topology.viewHash(), processesHash: topology.processesHash() }
     const { tombstones } = sentTombstones.unsentTo(peer)
     const request = { type: 'ask', ...hashes, stamp: epoch.stamp, isNew: false, partitions, tombstones } as const
     const reply = await this.#call(peer, request)
     if (reply.type === 'notPrimary') await topology.syncViewWith(peer)
     if (reply.type !== 'states') return false
-    takeovers.heardEpoch(reply.lastEpoch)
+    takeoverScheduler.heardEpoch(reply.lastEpoch)
     sentTombstones.heard(reply.tombstones)
     for (const parts of this.#batchesFor(reply, epoch)) {
       const answer = await this.#call(peer, { type: 'follow', parts, tombstones: [] })

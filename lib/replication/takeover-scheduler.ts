@@ -110,10 +110,10 @@ export class TakeoverScheduler {
   }
 
   /** A blocked primary has confirmed writes that no other member has yet. Without them, reads would go back in time. */
-  #awaitsPreviousPrimary({ number, role, followers, otherLogs }: Partition): boolean {
+  #awaitsPreviousPrimary({ number, role, progressTracker, otherLogs }: Partition): boolean {
     const { topology } = this.#deps
     const previous = otherLogs.previousPrimary
-    const isSilent = role === 'taking' && followers.find(previous)?.phase === 'asked'
+    const isSilent = role === 'taking' && progressTracker.find(previous)?.phase === 'asked'
     return isSilent && !topology.isSuspect(previous) && topology.movingMs(number) > 0
   }
 
@@ -122,8 +122,8 @@ export class TakeoverScheduler {
    * have newer records, and each one must answer or be declared dead (replication.md P3). A member without files may copy such
    * a log while the members of the previous mesh leave, so it waits for those (persistence.md D3).
    */
-  #awaitsNewerLog({ isDoubted, followers }: Partition): boolean {
-    const { awaited } = followers
+  #awaitsNewerLog({ isDoubted, progressTracker }: Partition): boolean {
+    const { awaited } = progressTracker
     return (
       (isDoubted && this.#isBack && awaited.some(id => this.mayHaveLed(id))) ||
       awaited.some(id => this.#isOfPreviousMesh(id))
@@ -142,8 +142,8 @@ export class TakeoverScheduler {
   }
 
   /** A silent member does not count, because it would hold up each slice for `SILENT_MS`. */
-  #isAsking({ role, followers }: Partition): boolean {
-    const { awaited } = followers
+  #isAsking({ role, progressTracker }: Partition): boolean {
+    const { awaited } = progressTracker
     return role === 'taking' && awaited.length > 0 && awaited.every(id => this.#deps.topology.isHealthy(id))
   }
 

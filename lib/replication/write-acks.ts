@@ -166,7 +166,7 @@ export class WriteAcks {
     let isAnyLate = false
     for (let rank = 1; rank < replicas.length; rank++) {
       const id = replicas[rank] as PeerId
-      const held = partition.followers.heldOf(id)
+      const held = partition.progressTracker.heldOf(id)
       if (held === 'full') continue
       withCapacity++
       if (held === undefined || held < write.position) isAnyLate ||= !this.#deps.topology.isSuspect(id)
@@ -181,7 +181,7 @@ export class WriteAcks {
   #followersOf({ partition, write }: AckWait): { followers: readonly PeerId[]; missing: readonly PeerId[] } {
     const followers = this.#deps.topology.replicasOf(partition.number, write.backups).slice(1)
     const missing = followers.filter(id => {
-      const held = partition.followers.heldOf(id)
+      const held = partition.progressTracker.heldOf(id)
       return typeof held !== 'number' || held < write.position
     })
     return { followers, missing }

@@ -336,7 +336,7 @@ export class Cluster {
    * release. Do not modify them.
    * @internal
    */
-  partsOf(index: number): Pick<Modules, 'store' | 'partitions' | 'meshClock' | 'stats' | 'membership' | 'topology'> {
+  partsOf(index: number): Pick<Modules, 'store' | 'replicator' | 'meshClock' | 'stats' | 'membership' | 'topology'> {
     return this.#node(index).mesh.modules
   }
 

@@ -64,9 +64,9 @@ function historyOf(world: World, members: readonly LocalMember[]): string {
 function isAwaited(world: World, members: readonly LocalMember[]): boolean {
   return (
     world.hasTimerOf(WAIT_MS) ||
-    members.some(({ modules: { client, singleFlight, gates, lives, topology, partitions } }) => {
-      const work = singleFlight.size + gates.queued + gates.breakersOpen + partitions.syncing
-      return work > 0 || lives.some(life => life.isBusy?.()) || !topology.isCertain() || client.watch()()
+    members.some(({ modules: { client, singleFlight, gates, lifecycles, topology, replicator } }) => {
+      const work = singleFlight.size + gates.queued + gates.breakersOpen + replicator.syncing
+      return work > 0 || lifecycles.some(lifecycle => lifecycle.isBusy?.()) || !topology.isCertain() || client.watch()()
     })
   )
 }

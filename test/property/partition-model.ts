@@ -61,8 +61,8 @@ type Message =
   | { readonly type: 'ask'; readonly epoch: Epoch }
   | { readonly type: 'state'; readonly epoch: Epoch; readonly state: LogState }
   | { readonly type: 'refused'; readonly epoch: Epoch }
-  | { readonly type: 'fetch'; readonly epoch: Epoch; readonly lack: LogGap; readonly from: number }
-  | { readonly type: 'fetched'; readonly epoch: Epoch; readonly lack: LogGap; readonly page: LogPage }
+  | { readonly type: 'fetch'; readonly epoch: Epoch; readonly gap: LogGap; readonly from: number }
+  | { readonly type: 'fetched'; readonly epoch: Epoch; readonly gap: LogGap; readonly page: LogPage }
   | { readonly type: 'part'; readonly part: Part }
   | { readonly type: 'receipt'; readonly part: Part; readonly receipt: Receipt }
 
@@ -114,9 +114,9 @@ export class ModelLog implements Log {
     this.#last = Math.max(this.#last, position)
   }
 
-  read(_: number, lack: LogGap, { rank, from, bytesMax }: { rank: number; from: number; bytesMax: number }): EntryPage {
+  read(_: number, gap: LogGap, { rank, from, bytesMax }: { rank: number; from: number; bytesMax: number }): EntryPage {
     const isLacking = ({ position, record: { backups } }: Entry): boolean =>
-      position > from && backups >= rank && (position > lack.after || backups < lack.below)
+      position > from && backups >= rank && (position > gap.after || backups < gap.below)
     const lacking = [...this.records.values()].filter(isLacking).sort((a, b) => a.position - b.position)
     const entries = lacking.slice(0, bytesMax)
     return { entries, isComplete: entries.length === lacking.length }
@@ -250,7 +250,7 @@ class Member {
       replicasOf: () => world.rankOf(this.view).slice(0, RANKS),
       nextReplicasOf: () => world.risersFor(this),
       ask: ({ promised }, peer) => world.send(this, peer, { type: 'ask', epoch: promised }),
-      fetch: ({ promised }, peer, lack) => world.send(this, peer, { type: 'fetch', epoch: promised, lack, from: 0 }),
+      fetch: ({ promised }, peer, gap) => world.send(this, peer, { type: 'fetch', epoch: promised, gap, from: 0 }),
       follow: (_, peer) => {
         this.toFollow.add(peer)
         world.sendPart(this, peer)
@@ -349,7 +349,7 @@ export class World {
   /** One part at a time is on its way to each follower. */
   sendPart(from: Member, to: string): void {
     if (from.underWay.has(to) || !from.toFollow.delete(to)) return
-    const part = from.partition.followers.partFor(to, 1 + this.#dice.below(PAGE_ENTRIES_MAX))
+    const part = from.partition.progressTracker.partFor(to, 1 + this.#dice.below(PAGE_ENTRIES_MAX))
     if (part === undefined) return
     from.underWay.add(to)
     this.send(from, to, { type: 'part', part })
@@ -389,28 +389,28 @@ export class World {
         to.isContested = true
         return
       case 'fetch': {
-        const { epoch, lack, from: position } = message
+        const { epoch, gap, from: position } = message
         // It may have no more capacity for the partition.
         if (this.mode.evictions && this.#dice.chance(0.02)) partition.dropped()
         const isCurrent = epoch === partition.promised
         const bytesMax = 1 + this.#dice.below(PAGE_ENTRIES_MAX)
-        const page = isCurrent ? partition.log.pageFor(lack, position, bytesMax) : undefined
-        return this.send(to, from.id, page ? { type: 'fetched', epoch, lack, page } : { type: 'refused', epoch })
+        const page = isCurrent ? partition.log.pageFor(gap, position, bytesMax) : undefined
+        return this.send(to, from.id, page ? { type: 'fetched', epoch, gap, page } : { type: 'refused', epoch })
       }
       case 'fetched': {
-        const { epoch, lack, page } = message
+        const { epoch, gap, page } = message
         if (epoch !== partition.promised) return
         partition.otherLogs.fetched(from.id, page)
         const last = page.entries.at(-1)
         if (!page.isComplete && last !== undefined)
-          this.send(to, from.id, { type: 'fetch', epoch, lack, from: last.position })
+          this.send(to, from.id, { type: 'fetch', epoch, gap, from: last.position })
         return
       }
       case 'part':
         return this.send(to, from.id, { ...message, type: 'receipt', receipt: partition.followed(message.part) })
       case 'receipt':
         to.underWay.delete(from.id)
-        partition.followers.received(from.id, message.part, message.receipt)
+        partition.progressTracker.received(from.id, message.part, message.receipt)
         if (message.receipt === 'refused' && message.part.epoch === partition.promised) {
           partition.resign()
           to.isContested = true
@@ -476,7 +476,7 @@ export class World {
     this.#lose(a, b)
     for (const [one, other] of [[a, b] as const, [b, a] as const])
       if (one.partition.role !== 'follower' && (one.view.includes(other.id) || one.planned.has(other.id)))
-        one.partition.followers.linked(other.id, one.planned.has(other.id))
+        one.partition.progressTracker.linked(other.id, one.planned.has(other.id))
   }
 
   #lose(a: Member, b: Member): void {
@@ -529,7 +529,7 @@ export class World {
     const followers = this.rankOf(member.view).slice(1)
     const isHeld = ({ key, position }: Wait): boolean =>
       followers.slice(0, Math.min(this.mode.acks, backupsOf(key, this.mode))).every(id => {
-        const held = partition.followers.heldOf(id)
+        const held = partition.progressTracker.heldOf(id)
         return typeof held === 'number' && held >= position
       })
     const held = member.waits.filter(isHeld)
@@ -547,7 +547,7 @@ export class World {
   #wait(member: Member): void {
     const { partition } = member
     const isSilent = (id: string): boolean => this.#at(id).isPaused || !this.#isOpen(member, this.#at(id))
-    if (partition.role === 'taking' && partition.followers.awaited.every(isSilent)) partition.otherLogs.choose()
+    if (partition.role === 'taking' && partition.progressTracker.awaited.every(isSilent)) partition.otherLogs.choose()
     this.#tellOfSurplus(member)
   }
 
@@ -558,7 +558,8 @@ export class World {
     const rank = this.rankOf(member.view).slice(0, RANKS).indexOf(member.id)
     const needsAll = rank > 0 && [...member.log.records.values()].every(({ record }) => record.backups >= rank)
     if (needsAll && member.partition.isInSync && member.partition.promised.member === first) return
-    if (this.#isOpen(member, primary) && primary.view.includes(member.id)) primary.partition.followers.heldBy(member.id)
+    if (this.#isOpen(member, primary) && primary.view.includes(member.id))
+      primary.partition.progressTracker.heldBy(member.id)
   }
 
   #evict({ partition, log }: Member): void {

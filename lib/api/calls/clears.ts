@@ -11,19 +11,19 @@ import { ALL_CACHES } from '../../store/range-tombstones.ts'
 import { type ClearOptions, type DeleteOptions, prefixOf, runCall } from '../call-options.ts'
 
 interface ClearDeps extends Pick<Context, 'tracing' | 'timeoutMs'> {
-  readonly broadcast: ScatterGather
+  readonly scatterGather: ScatterGather
   readonly callTracker: CallTracker
 }
 
 /** Drops all values of a cache or counter, or those under a prefix. */
 export async function clearKeys(
-  { broadcast, callTracker, timeoutMs }: ClearDeps,
+  { scatterGather, callTracker, timeoutMs }: ClearDeps,
   definition: CacheDefinition,
   options: ClearOptions | undefined
 ): Promise<void> {
   const soft = options?.soft === true && mayBeStale(definition)
   const cleared = { kind: 'prefix', texts: [prefixOf(options, definition.name)], soft } as const
-  await runCall(timeoutMs, options, ms => callTracker.track(broadcast.clear(definition, cleared, ms)))
+  await runCall(timeoutMs, options, ms => callTracker.track(scatterGather.clear(definition, cleared, ms)))
 }
 
 /** All caches, even those that only other processes have declared. */
@@ -31,7 +31,7 @@ const EVERY_CACHE = { name: '', namespace: ALL_CACHES } as const
 
 /** Drops all values with one of these tags from a cache, or without a definition, from all caches. */
 export async function invalidateTags(
-  { broadcast, callTracker, tracing, timeoutMs }: ClearDeps,
+  { scatterGather, callTracker, tracing, timeoutMs }: ClearDeps,
   definition: CacheDefinition | undefined,
   tags: string | readonly string[],
   options: DeleteOptions | undefined
@@ -45,7 +45,9 @@ export async function invalidateTags(
     tracing.invalidateTag,
     () => ({ cache: definition?.name, key: texts.join(' ') }),
     () =>
-      runCall(timeoutMs, options, ms => callTracker.track(broadcast.clear(target, { kind: 'tag', texts, soft }, ms)))
+      runCall(timeoutMs, options, ms =>
+        callTracker.track(scatterGather.clear(target, { kind: 'tag', texts, soft }, ms))
+      )
   )
 }
 

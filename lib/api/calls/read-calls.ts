@@ -31,8 +31,8 @@ import { readOptionsOf, readRequestOf, waitLimitsOf } from '../requests.ts'
 import { allOrPartial } from './many-keys.ts'
 
 export interface CacheReaderDeps extends Pick<Context, 'clock' | 'meshClock' | 'tracing'> {
-  readonly reads: ReadCoalescer
-  readonly readMany: BatchReader
+  readonly readCoalescer: ReadCoalescer
+  readonly batchReader: BatchReader
   readonly near: NearCacheManager
 }
 
@@ -49,11 +49,11 @@ interface ManyCall {
 
 export class CacheReader {
   readonly #deps: CacheReaderDeps
-  readonly #reads: NearFirstReader
+  readonly #nearFirstReader: NearFirstReader
 
   constructor(deps: CacheReaderDeps) {
     this.#deps = deps
-    this.#reads = new NearFirstReader(deps.near, deps.reads)
+    this.#nearFirstReader = new NearFirstReader(deps.near, deps.readCoalescer)
   }
 
   /**
@@ -83,7 +83,7 @@ export class CacheReader {
       return Promise.resolve(decodeAnswer(definition, key, here))
     } catch (error) {
       const request = readRequestOf(definition, key, readOptions ?? readOptionsOf(definition, options))
-      const loaded = this.#deps.reads.loadInstead(error, request, waitLimitsOf(options, this.#deps.clock))
+      const loaded = this.#deps.readCoalescer.loadInstead(error, request, waitLimitsOf(options, this.#deps.clock))
       return loaded.then(answer => decodeAnswer(definition, key, answer))
     }
   }
@@ -98,7 +98,10 @@ export class CacheReader {
   }
 
   #inProcess(definition: CacheDefinition, encodedKey: string, from: From): Stored | NearEntry | undefined {
-    return this.#reads.nearEntry(definition, encodedKey, from) ?? this.#reads.readHere(definition, encodedKey)
+    return (
+      this.#nearFirstReader.nearEntry(definition, encodedKey, from) ??
+      this.#nearFirstReader.readHere(definition, encodedKey)
+    )
   }
 
   async many(definition: CacheDefinition, { name, keys: given, readOptions, options }: ManyCall): Promise<unknown[]> {
@@ -112,7 +115,7 @@ export class CacheReader {
     // The values of `entries` and `hasMany` would push out the popular ones.
     const keepsNear = name === 'getMany' || name === 'getOrSetMany'
     const from = options?.from
-    const cacheReads = this.#reads
+    const nearFirstReader = this.#nearFirstReader
     const request = {
       definition,
       keys,
@@ -122,7 +125,7 @@ export class CacheReader {
       loader,
       needsBytes,
       from,
-      cacheReads,
+      nearFirstReader,
       keepsNear,
       budget,
       signal,
@@ -131,7 +134,7 @@ export class CacheReader {
     }
     const context = () => ({ cache: definition.name, keys: keys.length })
     return traced(this.#deps.tracing.getMany, context, async () => {
-      const found = await this.#deps.readMany.read(request)
+      const found = await this.#deps.batchReader.read(request)
       return allOrPartial(found, definition.name, name === 'hasMany' ? one => valueIn(one) === true : valueIn)
     })
   }
@@ -140,7 +143,7 @@ export class CacheReader {
   read(request: ReadRequest, limits: WaitLimits, from?: From): Promise<Found> {
     return this.#deps.tracing.get.hasSubscribers
       ? this.#tracedRead(request, limits, from)
-      : this.#reads.read(request, limits, from)
+      : this.#nearFirstReader.read(request, limits, from)
   }
 
   readonly entryOf: Decode<Entry<unknown> | undefined> = (definition, key, answer) => {
@@ -164,14 +167,14 @@ export class CacheReader {
     try {
       return decode(definition, key, answer)
     } catch (error) {
-      return decode(definition, key, await this.#deps.reads.loadInstead(error, request, limits))
+      return decode(definition, key, await this.#deps.readCoalescer.loadInstead(error, request, limits))
     }
   }
 
   #tracedRead(request: ReadRequest, limits: WaitLimits, from: From): Promise<Found> {
     const context: TraceContext = { cache: request.definition.name, key: String(request.key) }
     return this.#deps.tracing.get.trace(context, async () => {
-      const answer = await this.#reads.read(request, limits, from)
+      const answer = await this.#nearFirstReader.read(request, limits, from)
       context.source = answer === undefined ? 'miss' : answer.stale ? 'stale' : answer.from
       context.hit = answer !== undefined && answer.from !== 'load'
       context.member = answer?.primary

@@ -55,7 +55,7 @@ const ITEM_BYTES = 32
 
 export interface BatchReaderDeps extends Pick<Context, 'clock' | 'client' | 'topology' | 'timeoutMs'> {
   readonly primary: Pick<Primary, 'isAbsent'>
-  readonly reads: Pick<ReadCoalescer, 'read' | 'readHere' | 'loadInstead'>
+  readonly readCoalescer: Pick<ReadCoalescer, 'read' | 'readHere' | 'loadInstead'>
   readonly near: Pick<NearCacheManager, 'granted'>
   readonly monotonicReads: MonotonicReads
   readonly callTracker: CallTracker
@@ -120,7 +120,7 @@ export interface ManyRequest extends ReadOptions, WaitLimits {
   readonly keys: readonly Key[]
   readonly encodedKeys: readonly string[]
   readonly from: From
-  readonly cacheReads: NearFirstReader
+  readonly nearFirstReader: NearFirstReader
   /** False if the call only uses near entries, and makes none. */
   readonly keepsNear: boolean
   readonly budget: ValueBudget
@@ -180,21 +180,21 @@ export class BatchReader {
     request: ManyRequest,
     found: KeyState[],
     remote: KeysByPrimary,
-    shares: BatchLoadLimiter | undefined
+    limiter: BatchLoadLimiter | undefined
   ): Promise<KeyResult[]> {
     const { definition, encodedKeys, budget, signal } = request
-    if (!prefersSingleReads(request, found, shares))
+    if (!prefersSingleReads(request, found, limiter))
       await unlessAborted(signal, () => Promise.all(this.#askPrimaries(request, found, remote)))
     const hasCapacity = (index: number, running: number): boolean =>
       running < (found[index] === 'large' ? budget.largeReadsMax : SINGLE_READS_MAX) &&
-      (shares?.hasCapacity(encodedKeys[index] as string, running, definition.loadConcurrency) ?? true)
+      (limiter?.hasCapacity(encodedKeys[index] as string, running, definition.loadConcurrency) ?? true)
     const readAlone = async (index: number): Promise<void> => {
       budget.check(definition.name)
-      shares?.count(encodedKeys[index] as string, 1)
+      limiter?.count(encodedKeys[index] as string, 1)
       try {
         found[index] = await this.#readAlone(request, index, undecodableIn(found[index]))
       } finally {
-        shares?.count(encodedKeys[index] as string, -1)
+        limiter?.count(encodedKeys[index] as string, -1)
       }
     }
     const loads = request.loader !== undefined
@@ -216,20 +216,21 @@ export class BatchReader {
     const single = singleRead(request, index)
     if (timeoutMs !== undefined && this.#deps.clock.monotonic() >= beganMs + timeoutMs)
       return { error: timedOut(single, timeoutMs) }
-    const { reads } = this.#deps
-    const ask = () => (request.keepsNear ? request.cacheReads.read(single, request, from) : reads.read(single, request))
-    const read = undecodable ? reads.loadInstead(undecodable, single, request) : ask()
+    const { readCoalescer } = this.#deps
+    const ask = () =>
+      request.keepsNear ? request.nearFirstReader.read(single, request, from) : readCoalescer.read(single, request)
+    const read = undecodable ? readCoalescer.loadInstead(undecodable, single, request) : ask()
     const result = await read.catch((error: unknown) => ({ error }))
     return result === undefined || 'error' in result ? result : taken(request, index, result)
   }
 
   /** Notes the values that are in this process, and returns the keys that other members have to be asked for. */
   #readInProcess(request: ManyRequest, found: KeyState[]): KeysByPrimary {
-    const { definition, encodedKeys, cacheReads } = request
+    const { definition, encodedKeys, nearFirstReader } = request
     const { topology } = this.#deps
     const remote: KeysByPrimary = new Map()
     for (const [index, encodedKey] of encodedKeys.entries()) {
-      const near = cacheReads.nearEntry(definition, encodedKey, request.from)
+      const near = nearFirstReader.nearEntry(definition, encodedKey, request.from)
       if (near !== undefined) {
         found[index] = taken(request, index, near)
         continue
@@ -243,10 +244,10 @@ export class BatchReader {
   }
 
   #readHere(request: ManyRequest, index: number): KeyState {
-    const { reads, primary, topology } = this.#deps
-    const { definition, encodedKeys, cacheReads } = request
+    const { readCoalescer, primary, topology } = this.#deps
+    const { definition, encodedKeys, nearFirstReader } = request
     const encodedKey = encodedKeys[index] as string
-    const found = (request.keepsNear ? cacheReads : reads).readHere(definition, encodedKey)
+    const found = (request.keepsNear ? nearFirstReader : readCoalescer).readHere(definition, encodedKey)
     if (found !== undefined) return taken(request, index, found)
     return topology.isCertain() && primary.isAbsent(definition.namespace, encodedKey) ? 'absent' : 'alone'
   }
@@ -281,7 +282,7 @@ export class BatchReader {
     const { namespace, counters } = definition
     const takePart = (part: MessageOf<'found'>): void => this.#takePart(part, asked, request, found)
     const keys = placed.map(({ index }) => encodedKeys[index] as string)
-    const keepsCopy = request.keepsNear && request.cacheReads.asking(definition, keys, request.from)
+    const keepsCopy = request.keepsNear && request.nearFirstReader.asking(definition, keys, request.from)
     const askForRest = () => this.#ask(primary, placed.slice(asked.answered), request, found, untilMs)
     return new Promise(resolve => {
       const onSlow = (why: Slowness): void => {
@@ -347,11 +348,11 @@ export class BatchReader {
 function prefersSingleReads(
   { loader, definition }: ManyRequest,
   found: readonly KeyState[],
-  shares: BatchLoadLimiter | undefined
+  limiter: BatchLoadLimiter | undefined
 ): boolean {
   if (loader === undefined) return false
   const unanswered = indexesOf(found, state => typeof state === 'string').length
-  return unanswered <= FEW_KEYS_MAX && (shares?.hasCapacityForAll(unanswered, definition.loadConcurrency) ?? true)
+  return unanswered <= FEW_KEYS_MAX && (limiter?.hasCapacityForAll(unanswered, definition.loadConcurrency) ?? true)
 }
 
 function singleRead(request: ManyRequest, index: number): ReadRequest {

@@ -135,7 +135,7 @@ function isValue(reply: BackupReply): reply is Answer {
   return reply !== undefined && reply !== 'absent' && !('failed' in reply)
 }
 
-type FailoverDeps = Pick<BackupClientDeps, 'stats' | 'topology'> & { readonly backups: BackupClient }
+type FailoverDeps = Pick<BackupClientDeps, 'stats' | 'topology'> & { readonly backupClient: BackupClient }
 
 /** The way of one read through the backups of its key. */
 export class Failover {
@@ -162,7 +162,7 @@ export class Failover {
 
   /** All backups were asked and have no value. */
   get isAbsentEverywhere(): boolean {
-    const backups = this.#deps.backups.of(this.#read)
+    const backups = this.#deps.backupClient.of(this.#read)
     return backups.length > 0 && backups.every(peer => this.#withoutValue.has(peer))
   }
 
@@ -222,8 +222,8 @@ export class Failover {
 
   /** Healthy members come first. The others may still answer. */
   #next(): PeerId | undefined {
-    const { backups, topology } = this.#deps
-    const holders = [this.#disputedPrimary, ...backups.of(this.#read)]
+    const { backupClient, topology } = this.#deps
+    const holders = [this.#disputedPrimary, ...backupClient.of(this.#read)]
     const notAsked = holders.filter(peer => peer !== undefined && !this.#asked.has(peer)) as PeerId[]
     return notAsked.find(peer => topology.isHealthy(peer)) ?? notAsked.find(peer => topology.isReachable(peer))
   }
@@ -235,7 +235,7 @@ export class Failover {
         this.#read.callEnded()
         resolve(reply)
       }
-      this.#read.askedAt(this.#deps.backups.ask(peer, this.#read, terms, onReply))
+      this.#read.askedAt(this.#deps.backupClient.ask(peer, this.#read, terms, onReply))
     })
   }
 }

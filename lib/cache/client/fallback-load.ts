@@ -32,9 +32,9 @@ import type { Answer, FailedLoad, MonotonicReads, OpenRead } from './read-reques
 const WAIT_PARTS = 6
 
 interface FallbackLoadDeps extends Pick<Context, 'client' | 'topology'> {
-  readonly primary: Pick<Primary, 'loads'>
+  readonly primary: Pick<Primary, 'loadCoordinator'>
   readonly monotonicReads: MonotonicReads
-  readonly localLoads: DeadlineQueue<FallbackLoad>
+  readonly fallbackDeadlines: DeadlineQueue<FallbackLoad>
 }
 
 /** Its deadline is the time that the mesh has to answer. */
@@ -63,14 +63,14 @@ export class FallbackLoad extends DeadlineEntry {
   static for(read: OpenRead, deps: FallbackLoadDeps): FallbackLoad | undefined {
     const { isExact, loader, freshness } = read.request
     if (isExact === true || loader === undefined || freshness === 'warm') return undefined
-    const localLoad = new FallbackLoad(read, deps)
-    localLoad.#wait()
-    return localLoad
+    const fallbackLoad = new FallbackLoad(read, deps)
+    fallbackLoad.#wait()
+    return fallbackLoad
   }
 
   /** The read is answered, or nobody waits for it any more. */
   readEnded(): void {
-    this.#deps.localLoads.clear(this)
+    this.#deps.fallbackDeadlines.clear(this)
     this.#withdraw?.()
   }
 
@@ -89,7 +89,7 @@ export class FallbackLoad extends DeadlineEntry {
     if (request.freshness === 'refresh') return undefined
     const { primary, monotonicReads, topology } = this.#deps
     const seenStamp = monotonicReads.seenStamp(this.#read)
-    const reply = primary.loads.localResult(request.definition.namespace, request.encodedKey, seenStamp)
+    const reply = primary.loadCoordinator.localResult(request.definition.namespace, request.encodedKey, seenStamp)
     return reply && this.#read.answerIn(reply, topology.self)
   }
 
@@ -98,7 +98,7 @@ export class FallbackLoad extends DeadlineEntry {
     if (this.#read.isProgressing() || this.#deps.topology.movingMs(this.#read.partition) > 0) return this.#wait()
     // A slow peer gets more time. A read checks that only without progress, because thousands may wait for a slow origin.
     if (this.#partsLeft === WAIT_PARTS) this.#partMs = Math.max(this.#partMs, this.#meshMs() / WAIT_PARTS)
-    if (--this.#partsLeft > 0) this.#deps.localLoads.set(this, this.#nextPartMs())
+    if (--this.#partsLeft > 0) this.#deps.fallbackDeadlines.set(this, this.#nextPartMs())
     else this.#begin()
   }
 
@@ -111,7 +111,7 @@ export class FallbackLoad extends DeadlineEntry {
   /** The mesh has its whole time to answer, from now on. */
   #wait(): void {
     this.#partsLeft = WAIT_PARTS
-    this.#deps.localLoads.set(this, this.#partMs)
+    this.#deps.fallbackDeadlines.set(this, this.#partMs)
   }
 
   #meshMs(): number {
@@ -126,7 +126,7 @@ export class FallbackLoad extends DeadlineEntry {
   #begin(): void {
     if (this.#hasBegun) return
     this.#hasBegun = true
-    this.#deps.localLoads.clear(this)
+    this.#deps.fallbackDeadlines.clear(this)
     const { awaitedPeer } = this.#read
     if (awaitedPeer !== undefined) this.#deps.client.gaveUpOn.emit(awaitedPeer)
     this.#load()
@@ -139,7 +139,7 @@ export class FallbackLoad extends DeadlineEntry {
     const { primary, monotonicReads, topology } = this.#deps
     const seenStamp = monotonicReads.seenStamp(this.#read)
     const localRequest = { namespace: definition.namespace, key, run: { definition, loader }, freshness, seenStamp }
-    this.#withdraw = primary.loads.loadLocally(topology.self, localRequest, reply =>
+    this.#withdraw = primary.loadCoordinator.loadLocally(topology.self, localRequest, reply =>
       this.#loaded(this.#read.answerIn(reply, topology.self))
     )
   }

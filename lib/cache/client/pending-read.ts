@@ -89,13 +89,13 @@ export interface PendingReadDeps
     'clock' | 'meshClock' | 'client' | 'stats' | 'topology' | 'throttledLog' | 'timeoutMs' | 'tracing'
   > {
   readonly primary: Primary
-  readonly leasedLoads: LeasedLoadRunner
-  readonly backups: BackupClient
+  readonly leasedLoadRunner: LeasedLoadRunner
+  readonly backupClient: BackupClient
   readonly monotonicReads: MonotonicReads
   readonly budget: HedgeBudget
   readonly near: Pick<NearCacheManager, 'granted' | 'of'>
-  readonly handout: DecodePacer
-  readonly localLoads: DeadlineQueue<FallbackLoad>
+  readonly decodePacer: DecodePacer
+  readonly fallbackDeadlines: DeadlineQueue<FallbackLoad>
   /** Reads that `softTimeout` has answered, and whose calls stay open for a lease. */
   readonly staying: Set<PendingRead>
 }
@@ -133,7 +133,7 @@ export class PendingRead implements OpenRead {
   /** The way through the backups. Undefined until the first of them is needed. */
   #failover: Failover | undefined
   /** The load that this process may run if the mesh does not answer (requests.md Q4). */
-  #localLoad: FallbackLoad | undefined
+  #fallbackLoad: FallbackLoad | undefined
   #cancelSoftTimeout: Cancel | undefined
   /** This member loads the value, or waits for the load as the primary. */
   #isLoadingHere = false
@@ -156,7 +156,7 @@ export class PendingRead implements OpenRead {
     this.#untilMs = this.#beganMs + this.#deps.timeoutMs * TIMEOUT_FACTOR
     if (definition.backups > 0) this.#deps.budget.earn()
     if (mode !== 'stored') {
-      this.#localLoad = FallbackLoad.for(this, this.#deps)
+      this.#fallbackLoad = FallbackLoad.for(this, this.#deps)
       if (definition.softTimeoutMs < Number.POSITIVE_INFINITY) this.#limitLoad()
     }
     if (this.request.isLocal === true) this.#meshFailed(unavailable(definition))
@@ -223,9 +223,9 @@ export class PendingRead implements OpenRead {
 
   /** A loader replaces the answer of the mesh. Without one, an older value is better than an error. */
   #meshFailed(error: unknown): void {
-    if (this.#localLoad?.beginAfter(error) === true) return
+    if (this.#fallbackLoad?.beginAfter(error) === true) return
     const mayBeOld = isNoAnswer(error) && mayAskBackups(this.request) && this.request.isExact !== true
-    const here = mayBeOld ? this.#deps.backups.storedHere(this) : undefined
+    const here = mayBeOld ? this.#deps.backupClient.storedHere(this) : undefined
     if (here === undefined) this.#failed(error)
     else this.answered(here)
   }
@@ -250,7 +250,7 @@ export class PendingRead implements OpenRead {
     const asked = this.#wayThroughBackups()?.read(() => this.#isPrimaryCutOff()) ?? Promise.resolve(undefined)
     asked
       .then(answer => {
-        const found = answer ?? this.#localLoad?.recentResult()
+        const found = answer ?? this.#fallbackLoad?.recentResult()
         if (found !== undefined) this.answered(found)
         else if (this.#isWaitPointless()) this.#meshFailed(unavailable(this.request.definition))
         else this.#askPrimary()
@@ -284,7 +284,7 @@ export class PendingRead implements OpenRead {
    */
   #isWaitPointless(): boolean {
     if (this.#failover?.isAbsentEverywhere !== true || this.request.mode !== 'load') return false
-    if (this.#localLoad === undefined) return false
+    if (this.#fallbackLoad === undefined) return false
     const primary = this.#deps.topology.primaryOf(this.partition)
     return primary !== undefined && !this.#deps.topology.isReachable(primary)
   }
@@ -319,11 +319,11 @@ export class PendingRead implements OpenRead {
 
   #askPeer(primary: PeerId, onReply: (reply: Reply | CallFailed) => void): void {
     const { request } = this
-    const { client, backups } = this.#deps
+    const { client, backupClient } = this.#deps
     let cancelHedge: Cancel | undefined
     const hedge = (why: Slowness): void => {
       if (cancelHedge !== undefined || this.isOver) return
-      cancelHedge = backups.hedge(this, primary, why, answer => {
+      cancelHedge = backupClient.hedge(this, primary, why, answer => {
         client.cancel(call)
         this.answered(answer)
       })
@@ -450,7 +450,7 @@ export class PendingRead implements OpenRead {
   ): Promise<LeasedResult> {
     const { definition, encodedKey, freshness, loader = noLoader(definition) } = this.request
     const run = { definition, loader, encodedKey, key: decodeKey(encodedKey), reason, previous, urgency }
-    return this.#deps.leasedLoads.begin(
+    return this.#deps.leasedLoadRunner.begin(
       { primary, lease, instanceId },
       run,
       freshness === 'refresh' || freshness === 'warm'
@@ -469,10 +469,10 @@ export class PendingRead implements OpenRead {
     lease: MessageOf<'lease'>,
     role: 'primary' | 'backup'
   ): Promise<Answer | FailedLoad> {
-    const { leasedLoads, meshClock, topology } = this.#deps
+    const { leasedLoadRunner, meshClock, topology } = this.#deps
     this.#isLoadingHere = true
     const done = this.#beginLeased(grantor, lease, lease.reason === 'warm' ? 'refresh' : 'user')
-    this.askedAt(undefined, () => leasedLoads.demote(lease))
+    this.askedAt(undefined, () => leasedLoadRunner.demote(lease))
     const { result, arrival } = await done
     const expiresAtMs = meshClock.now() + (role === 'primary' ? Math.max(0, result.ttlMs) : 0)
     const tags = result.keep?.tags ?? NO_TAGS
@@ -524,7 +524,7 @@ export class PendingRead implements OpenRead {
   /** The mesh may have recovered during the local load. After a stall, this member does not know yet, so it asks again. */
   #isMeshStillDown(): boolean {
     const { topology } = this.#deps
-    if (this.#localLoad?.hasMeshFailed !== true || !topology.isCertain()) return false
+    if (this.#fallbackLoad?.hasMeshFailed !== true || !topology.isCertain()) return false
     const primary = topology.primaryOf(this.partition)
     return primary === undefined || !topology.isHealthy(primary)
   }
@@ -540,7 +540,7 @@ export class PendingRead implements OpenRead {
     if (answer?.from === 'backup') this.#outdateCopy(answer.stamp)
     // `Links` has counted the first caller.
     if (answer !== undefined && isRetained(answer)) for (let i = 1; i < this.waitingCallers; i++) retain(answer.bytes)
-    this.#end(caller => this.#deps.handout.give(answer, caller))
+    this.#end(caller => this.#deps.decodePacer.give(answer, caller))
   }
 
   /** A backup may be ahead of the link from the primary. An older value on that link must not fill an empty copy. */
@@ -558,7 +558,7 @@ export class PendingRead implements OpenRead {
   /** The member that has loaded may lack the stale value: it holds a lease, or the key has moved meanwhile. */
   async #loadFailed({ failed, failedAt }: FailedLoad): Promise<void> {
     const { definition, key, freshness } = this.request
-    this.#localLoad?.readEnded()
+    this.#fallbackLoad?.readEnded()
     const stale = !this.isOver && freshness === 'usual' && mayBeStale(definition) ? await this.#storedNow() : undefined
     if (stale !== undefined) return this.answered(stale)
     this.#count('failed')
@@ -592,7 +592,7 @@ export class PendingRead implements OpenRead {
     if (this.isOver) return
     this.isOver = true
     this.#cancelSoftTimeout?.()
-    this.#localLoad?.readEnded()
+    this.#fallbackLoad?.readEnded()
     this.#onOver(this)
     for (const caller of this.callers) {
       if (!caller.isWaiting) continue

@@ -51,13 +51,15 @@ export class ReadCoalescer {
   readonly #onOver = (read: PendingRead): void => this.#readEnded(read)
   #callers = 0
 
-  constructor(deps: Omit<PendingReadDeps, 'handout' | 'localLoads' | 'staying'>) {
-    const localLoads: PendingReadDeps['localLoads'] = new DeadlineQueue(deps.clock, load => load.partOver())
-    this.#deps = { ...deps, handout: new DecodePacer(deps.clock), localLoads, staying: new Set() }
+  constructor(deps: Omit<PendingReadDeps, 'decodePacer' | 'fallbackDeadlines' | 'staying'>) {
+    const fallbackDeadlines: PendingReadDeps['fallbackDeadlines'] = new DeadlineQueue(deps.clock, load =>
+      load.partOver()
+    )
+    this.#deps = { ...deps, decodePacer: new DecodePacer(deps.clock), fallbackDeadlines, staying: new Set() }
   }
 
   get isHandingOut(): boolean {
-    return this.#deps.handout.waitingCallers > 0
+    return this.#deps.decodePacer.waitingCallers > 0
   }
 
   /** The value of a key that this member is primary of. Decode it within this turn, because its bytes are no copy. */
@@ -80,7 +82,7 @@ export class ReadCoalescer {
   /** `keepsCopy`: this member wants a near copy of the value. */
   read(request: ReadRequest, limits: WaitLimits, keepsCopy = false): Promise<Answer | undefined> {
     if (limits.signal?.aborted === true) return Promise.reject(limits.signal.reason)
-    if (this.#callers + this.#deps.handout.waitingCallers >= CALLERS_MAX)
+    if (this.#callers + this.#deps.decodePacer.waitingCallers >= CALLERS_MAX)
       return Promise.reject(this.#overloaded(request))
     return new Promise((resolve, reject) => {
       const caller: Caller = { resolve, reject, clearLimits: undefined, isWaiting: true }
@@ -196,13 +198,13 @@ export type From = 'near' | 'primary' | undefined
  */
 export class NearFirstReader {
   readonly #nearCaches: NearCacheManager
-  readonly #reads: ReadCoalescer
+  readonly #readCoalescer: ReadCoalescer
   #definition: CacheDefinition | undefined
   #near: NearCache | undefined
 
-  constructor(nearCaches: NearCacheManager, reads: ReadCoalescer) {
+  constructor(nearCaches: NearCacheManager, readCoalescer: ReadCoalescer) {
     this.#nearCaches = nearCaches
-    this.#reads = reads
+    this.#readCoalescer = readCoalescer
   }
 
   /** The near entry of a key, if `from` allows one. Decode it at once, because its bytes are no copy. */
@@ -212,24 +214,24 @@ export class NearFirstReader {
 
   #entryOf(definition: CacheDefinition, encodedKey: string, from: From, copy?: Copy): NearEntry | undefined {
     const entry = from === 'primary' ? undefined : this.#nearOf(definition)?.entryOf(encodedKey, copy)
-    if (entry !== undefined) this.#reads.noteSeen(definition, entry)
+    if (entry !== undefined) this.#readCoalescer.noteSeen(definition, entry)
     return entry
   }
 
   /** Like `ReadCoalescer.readHere`. Callers share a frozen value through a near entry. */
   readHere(definition: CacheDefinition, encodedKey: string): Stored | NearEntry | undefined {
-    const record = this.#reads.readHere(definition, encodedKey)
+    const record = this.#readCoalescer.readHere(definition, encodedKey)
     if (record === undefined || !definition.isFrozen) return record
     return this.#nearOf(definition)?.ownEntryOf(record) ?? record
   }
 
   read(request: ReadRequest, limits: WaitLimits, from: From): Promise<Answer | NearEntry | undefined> {
     const { definition, encodedKey, freshness, needsBytes } = request
-    if (freshness === 'warm' || limits.signal?.aborted === true) return this.#reads.read(request, limits)
+    if (freshness === 'warm' || limits.signal?.aborted === true) return this.#readCoalescer.read(request, limits)
     const entry = freshness === 'refresh' ? undefined : this.#entryOf(definition, encodedKey, from)
     if (entry !== undefined) return Promise.resolve(entry)
     const keepsCopy = this.asking(definition, [encodedKey], from)
-    return this.#reads.read(request, limits, keepsCopy && needsBytes !== false)
+    return this.#readCoalescer.read(request, limits, keepsCopy && needsBytes !== false)
   }
 
   /**

@@ -45,7 +45,7 @@ const OPEN_ROUNDS_MAX = 1_024
 
 export interface ScatterGatherDeps extends AskDeps, Pick<Context, 'meshClock'> {
   readonly store: Pick<Store, 'addRangeTombstone'>
-  readonly broadcasts: Pick<InvalidationBroadcaster, 'cleared'>
+  readonly broadcaster: Pick<InvalidationBroadcaster, 'cleared'>
 }
 
 type Definition = Pick<CacheDefinition, 'name' | 'namespace'>
@@ -105,7 +105,7 @@ export class ScatterGather {
   #announce(clear: Omit<MessageOf<'clear'>, 'type'>): void {
     for (const tombstone of tombstonesOf(clear, this.#deps)) {
       this.#deps.store.addRangeTombstone(tombstone)
-      this.#deps.broadcasts.cleared(tombstone)
+      this.#deps.broadcaster.cleared(tombstone)
     }
   }
 

@@ -45,13 +45,13 @@ interface OpenRequest {
 
 export class WriteBatcher {
   readonly #deps: WriteBatcherDeps
-  readonly #windows: WriteLimiter
+  readonly #limiter: WriteLimiter
   /** The requests of this turn. */
   readonly #open = new Map<PeerId, OpenRequest>()
 
-  constructor(deps: WriteBatcherDeps, windows: WriteLimiter) {
+  constructor(deps: WriteBatcherDeps, limiter: WriteLimiter) {
     this.#deps = deps
-    this.#windows = windows
+    this.#limiter = limiter
     // A read must not pass a write that has begun, even if nobody has awaited the write.
     deps.client.requesting.on(peer => {
       const open = this.#open.get(peer)
@@ -97,7 +97,7 @@ export class WriteBatcher {
       return request.left === 0
     }
     const onWaiting = (): void => {
-      for (const claim of request.claims) this.#windows.arrived(claim)
+      for (const claim of request.claims) this.#limiter.arrived(claim)
     }
     // A member that says `waiting` has received the changes. It gets all the time that is left.
     const terms = { timeoutMs, loadMs: leftMs - timeoutMs, latestMs: endMs, untilMs: endMs, onPart, onWaiting }

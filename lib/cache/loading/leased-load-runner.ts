@@ -29,8 +29,8 @@ const AGAIN_MS = 50
 
 export interface LeasedLoadRunnerDeps
   extends Pick<Context, 'self' | 'clock' | 'client' | 'links' | 'outbox' | 'cacheEvents'> {
-  readonly loads: LoadCoordinator
-  readonly origin: LoaderRunner
+  readonly loadCoordinator: LoadCoordinator
+  readonly loaderRunner: LoaderRunner
 }
 
 export interface Lease {
@@ -53,7 +53,7 @@ export class LeasedLoadRunner {
   constructor(deps: LeasedLoadRunnerDeps) {
     this.#deps = deps
     // The notice may come in the same turn as its lease, before the read has begun the load.
-    deps.loads.leaseAwaited.on(notice =>
+    deps.loadCoordinator.leaseAwaited.on(notice =>
       deps.clock.defer(() => this.#running.get(nameOf(notice))?.setAwaited(notice.isAwaited))
     )
   }
@@ -65,9 +65,9 @@ export class LeasedLoadRunner {
 
   /** With `waitsForPrimary`, it resolves when the primary has answered the result, or has failed to. */
   begin({ primary, lease, instanceId }: Lease, run: OriginRun, waitsForPrimary: boolean): Promise<LeasedResult> {
-    const { origin, clock, cacheEvents } = this.#deps
+    const { loaderRunner, clock, cacheEvents } = this.#deps
     const name = nameOf({ lease, instanceId })
-    const running = origin.begin(run)
+    const running = loaderRunner.begin(run)
     this.#running.set(name, running)
     return running.done.then(async result => {
       this.#running.delete(name)
@@ -104,7 +104,7 @@ export class LeasedLoadRunner {
 
   /** Returns whether the primary has stored the result. */
   async #sendResult(primary: PeerId, result: MessageOf<'finishLoad'>): Promise<boolean> {
-    if (primary === this.#deps.self) return this.#deps.loads.leasedLoadDone(primary, result).stored
+    if (primary === this.#deps.self) return this.#deps.loadCoordinator.leasedLoadDone(primary, result).stored
     const reply = await this.#transfer(primary, result)
     if (reply.type === 'loadFinished') return reply.stored
     // The primary is overloaded. So another caller may load.

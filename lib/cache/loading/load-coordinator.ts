@@ -50,15 +50,15 @@ interface LocalLoadRequest {
 export interface LoadCoordinatorDeps
   extends LoadResultHandlerDeps,
     Pick<Context, 'instanceId' | 'server' | 'links' | 'outbox' | 'catalog'> {
-  readonly origin: LoaderRunner
-  readonly holders: Pick<ReadLeaseManager, 'unconfirmedOf' | 'afterConfirmed'>
+  readonly loaderRunner: LoaderRunner
+  readonly readLeases: Pick<ReadLeaseManager, 'unconfirmedOf' | 'afterConfirmed'>
 }
 
 export class LoadCoordinator {
   /** Says whether callers wait at the primary for the load that this member runs under this lease. */
   readonly leaseAwaited = new Signal<MessageOf<'leaseAwaited'>>()
   readonly #deps: LoadCoordinatorDeps
-  readonly #results: LoadResultHandler
+  readonly #resultHandler: LoadResultHandler
   /** Begins a new read of a key. */
   readonly #read: (peer: PeerId, request: LoadRequest, respond: Respond) => Cancel | undefined
 
@@ -67,7 +67,7 @@ export class LoadCoordinator {
     read: (peer: PeerId, request: LoadRequest, respond: Respond) => Cancel | undefined
   ) {
     this.#deps = deps
-    this.#results = new LoadResultHandler(deps, (load, waiter) => this.#readAgain(load, waiter))
+    this.#resultHandler = new LoadResultHandler(deps, (load, waiter) => this.#readAgain(load, waiter))
     this.#read = read
     // The result is accepted even if the key has moved, because callers may still wait here for it.
     deps.server.handle('finishLoad', (peer, result, respond) => {
@@ -111,8 +111,8 @@ export class LoadCoordinator {
     const failure = loadBackoffs.of(namespace, key)?.last
     const isSecondAttempt =
       failure?.isConfirmed === false &&
-      this.#results.deservesAttempt(request, { peer, mode, freshness }, failure.failedAt)
-    if (!isSecondAttempt && this.#results.answerInPause(request, respond)) return undefined
+      this.#resultHandler.deservesAttempt(request, { peer, mode, freshness }, failure.failedAt)
+    if (!isSecondAttempt && this.#resultHandler.answerInPause(request, respond)) return undefined
     const partition = topology.partitionOf(namespace, key)
     const load = singleFlight.begin(namespace, key, partition, REASONS[freshness], clock.monotonic())
     load.firstFailedAt = failure?.failedAt
@@ -127,8 +127,8 @@ export class LoadCoordinator {
 
   /** `refresh` replaces a value, so it waits for the near copies like a write (near-cache.md N3). */
   #afterHolders({ namespace, key }: Pick<LoadRequest, 'namespace' | 'key'>, onEnd: () => void): void {
-    const { holders } = this.#deps
-    holders.afterConfirmed(holders.unconfirmedOf(namespace, key), onEnd)
+    const { readLeases } = this.#deps
+    readLeases.afterConfirmed(readLeases.unconfirmedOf(namespace, key), onEnd)
   }
 
   /**
@@ -157,10 +157,10 @@ export class LoadCoordinator {
    * has worked here (loads.md F12). Another region has no choice, because it cannot load under a lease.
    */
   loaderFor(namespace: string, { peer, mode }: Pick<Reader, 'peer' | 'mode'>): CacheDefinition | undefined {
-    const { self, catalog, origin } = this.#deps
+    const { self, catalog, loaderRunner } = this.#deps
     const definition = catalog.definition(namespace)
     if (mode === 'lease' || definition?.load === undefined) return undefined
-    return peer === self || mode === 'region' || origin.hasWorkingLoader(namespace) ? definition : undefined
+    return peer === self || mode === 'region' || loaderRunner.hasWorkingLoader(namespace) ? definition : undefined
   }
 
   /**
@@ -178,9 +178,10 @@ export class LoadCoordinator {
       return undefined
     }
     const latest = singleFlight.localLoad(namespace, key)
-    const isShared = latest && this.#results.isShared(namespace, key, latest.stamp, seenStamp)
+    const isShared = latest && this.#resultHandler.isShared(namespace, key, latest.stamp, seenStamp)
     const running = isShared ? latest : undefined
-    if (running === undefined && this.#results.answerInPause({ namespace, key, freshness }, respond)) return undefined
+    if (running === undefined && this.#resultHandler.answerInPause({ namespace, key, freshness }, respond))
+      return undefined
     const load = running ?? singleFlight.beginLocal(namespace, key, REASONS[freshness], clock.monotonic())
     const onReply = (reply: Reply): void => {
       if (reply !== HOLDER_LOST) return respond(reply)
@@ -202,7 +203,7 @@ export class LoadCoordinator {
 
   /** The result of such a load that began in the last 2 s, unless the caller has seen a newer version. */
   localResult(namespace: string, key: string, seenStamp: number): MessageOf<'loaded'> | undefined {
-    return this.#results.localResult(namespace, key, seenStamp)
+    return this.#resultHandler.localResult(namespace, key, seenStamp)
   }
 
   /** A write-behind may be tried for minutes. A read waits for it no longer than a load waits at the gate (loads.md F8). */
@@ -211,7 +212,7 @@ export class LoadCoordinator {
     const waitMs = versions.loadTimeoutMs(request.namespace)
     return clock.after(waitMs, () => {
       const why = `A load waited ${waitMs} ms for a queued write of its key and was not started. The writer is slow or fails: look for the warning CACHEMESH_WRITER.`
-      onLate(this.#results.withoutLoad(request, refused('ERR_MESH_OVERLOADED', why)))
+      onLate(this.#resultHandler.withoutLoad(request, refused('ERR_MESH_OVERLOADED', why)))
     })
   }
 
@@ -252,7 +253,7 @@ export class LoadCoordinator {
     const { singleFlight, loadBackoffs } = this.#deps
     singleFlight.fence(namespace, key)
     loadBackoffs.forget(namespace, key)
-    this.#results.forgetLocalResult(namespace, key)
+    this.#resultHandler.forgetLocalResult(namespace, key)
   }
 
   /** A soft clear leaves no tombstone, so nothing else would keep older results from being stored as fresh values. */
@@ -260,7 +261,7 @@ export class LoadCoordinator {
     const { singleFlight } = this.#deps
     if (tags === undefined) singleFlight.fenceMatching(hasKey)
     else singleFlight.noteStaleTags(hasKey, tags)
-    this.#results.forgetLocalResults()
+    this.#resultHandler.forgetLocalResults()
   }
 
   /** Finds a worker for the load: a source outside of the mesh, this member, or the oldest waiter. */
@@ -268,7 +269,7 @@ export class LoadCoordinator {
     const { self, catalog, singleFlight } = this.#deps
     // A load without the primary has not waited for queued writes, so it may have the old row (loads.md F4).
     const mayUseLocal = catalog.definition(load.namespace)?.writeBehind === undefined
-    if (mayUseLocal && (this.#results.finishWithLocalResult(load) || this.#joinLocal(load))) return
+    if (mayUseLocal && (this.#resultHandler.finishWithLocalResult(load) || this.#joinLocal(load))) return
     if (this.#askOutside(load)) return
     const [waiter] = load.waiters
     const reader = waiter ?? load.lastWaiter
@@ -288,7 +289,7 @@ export class LoadCoordinator {
     const cancel = loadRules.askOutside(load, result => {
       isOver = true
       load.stop = doNothing
-      if (result !== undefined) this.#results.finish(load, result)
+      if (result !== undefined) this.#resultHandler.finish(load, result)
       else if (!topology.isPrimaryOf(load.partition)) this.#readAllAgain(load)
       // Also after a change of the key. Otherwise a key that changes all the time would never be loaded.
       else this.#findWorker(load)
@@ -323,13 +324,13 @@ export class LoadCoordinator {
   #runLoader(load: PendingLoad, definition: CacheDefinition, loader: Loader): void {
     const { namespace, key: encodedKey, reason, waiters } = load
     this.#note(load, `load begun here, ${reason}`)
-    const running = this.#deps.origin.begin({
+    const running = this.#deps.loaderRunner.begin({
       definition,
       loader,
       encodedKey,
       key: decodeKey(encodedKey),
       reason,
-      previous: this.#results.previous(namespace, encodedKey),
+      previous: this.#resultHandler.previous(namespace, encodedKey),
       urgency: waiters.size > 0 && reason !== 'warm' ? 'user' : 'refresh'
     })
     load.stop = running.abort
@@ -345,7 +346,7 @@ export class LoadCoordinator {
 
   /** Returns whether the result was stored. */
   #finish(load: PendingLoad, result: LoadResult): boolean {
-    if (!this.#results.keepsWaitersForRetry(load, result)) return this.#results.finish(load, result)
+    if (!this.#resultHandler.keepsWaitersForRetry(load, result)) return this.#resultHandler.finish(load, result)
     load.stop()
     this.#findNextWorker(load)
     return false
@@ -370,7 +371,13 @@ export class LoadCoordinator {
       callers = isAwaited ? callers + 1 : 0
       this.#tellAwaited(holder, load.stamp, callers)
     }
-    return { type: 'lease', lease: load.stamp, instanceId, reason, previous: this.#results.previous(namespace, key) }
+    return {
+      type: 'lease',
+      lease: load.stamp,
+      instanceId,
+      reason,
+      previous: this.#resultHandler.previous(namespace, key)
+    }
   }
 
   /** The first notice may overtake a lease that comes with a large value. So callers 2, 4, 8 and so on cause one too. */
@@ -420,7 +427,7 @@ export class LoadCoordinator {
     const goesOn = load.background || load.holder !== undefined
     if (!goesOn) load.lastWaiter = waiter
     // The callers may have taken the stale value after `softTimeout`.
-    if (this.#results.previous(load.namespace, load.key)?.stale === true) return
+    if (this.#resultHandler.previous(load.namespace, load.key)?.stale === true) return
     if (goesOn) return load.setAwaited(false)
     const unawaitedMs = load.unawaitedMs?.() ?? 0
     if (unawaitedMs > 0) return void clock.after(unawaitedMs, () => this.#removeWaiter(load, waiter))

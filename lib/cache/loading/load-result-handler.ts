@@ -40,7 +40,7 @@ export interface LoadResultHandlerDeps
   readonly loadBackoffs: LoadBackoffs
   readonly keyHistory: KeyHistory
   readonly store: Pick<Store, 'value' | 'stampOf' | 'tombstoneOver' | 'excess' | 'noteLoad'>
-  readonly partitions: { isCaughtUp(partition: number): boolean; isSyncing(partition: number): boolean }
+  readonly replicator: { isCaughtUp(partition: number): boolean; isSyncing(partition: number): boolean }
   /** Stores a loaded value. False if the store refuses it. */
   readonly keep: (record: StoredRecord) => boolean
   readonly loadRules: LoadRules
@@ -145,8 +145,8 @@ export class LoadResultHandler {
    * a read has missed may still arrive from another member. The loaded value must not replace it (loads.md F4).
    */
   #mayStore({ partition, reason }: PendingLoad): boolean {
-    const { partitions } = this.#deps
-    return reason === 'miss' ? !partitions.isSyncing(partition) : partitions.isCaughtUp(partition)
+    const { replicator } = this.#deps
+    return reason === 'miss' ? !replicator.isSyncing(partition) : replicator.isCaughtUp(partition)
   }
 
   #isInvalidated({ namespace, key, stamp, staleTags }: PendingLoad, result: LoadResult): boolean {

@@ -18,7 +18,7 @@ const ROWS_PER_SLICE = NEAR_KEYS_MAX
 
 export interface MovedCopyReporterDeps extends Pick<Context, 'clock' | 'outbox' | 'topology'> {
   readonly near: Pick<NearCacheManager, 'rowCount' | 'collectMoved'>
-  readonly holders: Pick<ReadLeaseManager, 'inherit'>
+  readonly readLeases: Pick<ReadLeaseManager, 'inherit'>
 }
 
 export class MovedCopyReporter {
@@ -55,8 +55,8 @@ export class MovedCopyReporter {
   }
 
   #report(primary: PeerId, keys: readonly PopularKey[]): void {
-    const { holders, outbox, topology } = this.#deps
-    if (primary === topology.self) holders.inherit(keys)
+    const { readLeases, outbox, topology } = this.#deps
+    if (primary === topology.self) readLeases.inherit(keys)
     else outbox.post(primary, 0, { type: 'movedCopies', keys })
   }
 }

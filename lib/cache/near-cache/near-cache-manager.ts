@@ -50,7 +50,7 @@ export interface NearCacheManagerDeps
     'clock' | 'meshClock' | 'cacheEvents' | 'topology' | 'catalog' | 'links' | 'outbox' | 'tombstoneTtlMs'
   > {
   readonly store: Pick<Store, 'tombstoneOver' | 'tombstoneAdded' | 'addRangeTombstone'>
-  readonly broadcasts: Pick<InvalidationBroadcaster, 'listen'>
+  readonly broadcaster: Pick<InvalidationBroadcaster, 'listen'>
   readonly memoryBudget: MemoryBudget
   readonly random: Random
 }
@@ -75,7 +75,7 @@ export class NearCacheManager {
   readonly #copies: CopyTable
   readonly #frozenValues: FrozenValues
   readonly #leases = new HeldLeases()
-  readonly #reports: NearReadReporter
+  readonly #readReporter: NearReadReporter
   readonly #tombstones = { added: 0 }
   /** When this member last made or received a change in each partition. */
   readonly #changedAtMs = new Float64Array(PARTITIONS)
@@ -88,7 +88,7 @@ export class NearCacheManager {
     this.#deps = deps
     this.#copies = new CopyTable({ ...deps, leases: this.#leases })
     this.#frozenValues = new FrozenValues(deps.memoryBudget)
-    this.#reports = new NearReadReporter(deps)
+    this.#readReporter = new NearReadReporter(deps)
     this.#wallLeadMs = deps.clock.wall() - deps.clock.monotonic()
     this.#frozenValues.grown.on(() => this.#trim())
     deps.memoryBudget.tightened.on(() => this.#trim())
@@ -112,7 +112,7 @@ export class NearCacheManager {
       frozenValues: this.#frozenValues,
       trim: () => this.#trim(),
       drainMailbox: () => this.#mailbox?.drain(),
-      reports: this.#reports,
+      readReporter: this.#readReporter,
       tombstones: this.#tombstones
     })
     this.#caches.set(definition.namespace, cache)
@@ -142,7 +142,7 @@ export class NearCacheManager {
     this.#isStopped = true
     this.#unsubscribe?.()
     this.#unsubscribe = undefined
-    this.#reports.stop()
+    this.#readReporter.stop()
     this.dropAll()
   }
 
@@ -151,7 +151,7 @@ export class NearCacheManager {
   /** A primary has answered a read, and lets this member keep the value. That renews all copies from there. */
   granted({ primary, readLease, beganMs }: GrantedRead, key: RecordKey & PlacedKey, value: FetchedValue): void {
     if (this.#isStopped || this.#dropAllIfSlept()) return
-    this.#unsubscribe ??= this.#deps.broadcasts.listen(invalidations => this.#applyBroadcast(invalidations))
+    this.#unsubscribe ??= this.#deps.broadcaster.listen(invalidations => this.#applyBroadcast(invalidations))
     const lease = this.#leases.getOrBegin(primary, readLease.id, this.#wallLeadMs)
     lease.untilMs = Math.max(lease.untilMs, beganMs + readLease.ms * LEASE_SHARE)
     if (!this.isOvertaken(key.partition, beganMs)) this.#caches.get(key.namespace)?.keep(key, value, lease)

@@ -40,8 +40,8 @@ export interface ReadLeaseManagerDeps
   extends HolderTableDeps,
     Pick<Context, 'links' | 'stats' | 'topology' | 'versions' | 'timeoutMs'> {
   readonly random: Random
-  readonly holderRoutes: Pick<HolderRouter, 'send' | 'holderBehind'>
-  readonly broadcasts: Pick<InvalidationBroadcaster, 'emptied'>
+  readonly holderRouter: Pick<HolderRouter, 'send' | 'holderBehind'>
+  readonly broadcaster: Pick<InvalidationBroadcaster, 'emptied'>
 }
 
 const NONE: readonly never[] = []
@@ -61,9 +61,9 @@ export class ReadLeaseManager {
     this.#deps = deps
     this.#table = new HolderTable(deps, held => this.#forget(held))
     this.#waits = new HolderWaits(deps)
-    const { links, holderRoutes } = deps
+    const { links, holderRouter } = deps
     links.listen(['invalidated'], (peer, { number }) =>
-      this.#leases.get(holderRoutes.holderBehind(peer))?.confirmed(number)
+      this.#leases.get(holderRouter.holderBehind(peer))?.confirmed(number)
     )
     links.listen(['declined'], (peer, declined) => this.#removeHolder(peer, declined))
     // The holder may not have noticed that the link is down. It has when the next one is up.
@@ -250,7 +250,7 @@ export class ReadLeaseManager {
     held.isEmpty = true
     const change = { type: 'empty', namespace, key, stamp, isDelete: kind === 'tombstone' } as const
     for (const lease of this.#takeLeases(held)) this.#sendAndKeep(held, lease, change)
-    this.#deps.broadcasts.emptied(change)
+    this.#deps.broadcaster.emptied(change)
   }
 
   /**
@@ -261,7 +261,7 @@ export class ReadLeaseManager {
     held.isEmpty = false
     held.leases = held.leases.filter(lease => this.#receivesValue(lease, record))
     const fill = valueMessage('fill', record)
-    for (const { peer } of held.leases) this.#deps.holderRoutes.send(peer, fill)
+    for (const { peer } of held.leases) this.#deps.holderRouter.send(peer, fill)
     this.#deps.stats.invalidationsSentTotal += held.leases.length
   }
 
@@ -278,10 +278,10 @@ export class ReadLeaseManager {
 
   /** If the link is down or full, the invalidation stays unconfirmed, and the lease expires. */
   #send(lease: ReadLease, change: NearChange, namespace: string, key?: string): void {
-    const { clock, holderRoutes, stats } = this.#deps
+    const { clock, holderRouter, stats } = this.#deps
     const number = ++this.#lastNumber
     stats.invalidationsSentTotal++
-    if (holderRoutes.send(lease.peer, { type: 'invalidate', number, change }) === 'delivered') return
+    if (holderRouter.send(lease.peer, { type: 'invalidate', number, change }) === 'delivered') return
     lease.expect(number, namespace, key, clock.monotonic())
     this.#checkLater()
   }

@@ -21,7 +21,7 @@ import type { Primary } from './primary.ts'
 export interface BackupReadHandlerDeps extends Pick<Context, 'meshClock' | 'server'> {
   readonly store: Store
   readonly primary: Primary
-  readonly partitions: Pick<Replicator, 'copiedUpTo' | 'isCopyUsable'>
+  readonly replicator: Pick<Replicator, 'copiedUpTo' | 'isCopyUsable'>
 }
 
 type BackupRead = MessageOf<'readBackup'>
@@ -37,11 +37,11 @@ export class BackupReadHandler {
   /** The value for a read, stale or not. Undefined if there is none, or if the copy may be too old. */
   hitFor(request: BackupRead): MessageOf<'hit'> | undefined {
     const { namespace, key, freshness, seenStamp, mayLoad } = request
-    const { primary, partitions, meshClock } = this.#deps
+    const { primary, replicator, meshClock } = this.#deps
     const found = freshness === 'refresh' ? undefined : primary.stored(namespace, key)
-    if (found === undefined || !partitions.isCopyUsable(found.partition, mayLoad)) return undefined
+    if (found === undefined || !replicator.isCopyUsable(found.partition, mayLoad)) return undefined
     // `seenStamp` can belong to another key. So an older record will do, if the copy has all changes up to there.
-    const isRecent = found.stamp >= seenStamp || partitions.copiedUpTo(found.partition) >= seenStamp
+    const isRecent = found.stamp >= seenStamp || replicator.copiedUpTo(found.partition) >= seenStamp
     if (!isRecent) return undefined
     const nowMs = meshClock.now()
     return isGoodEnough(found, request, nowMs) ? storedReply(found, freshUntil(found) <= nowMs) : undefined
@@ -58,12 +58,12 @@ export class BackupReadHandler {
       respond(found ?? { type: 'absent' })
       return undefined
     }
-    const { loads } = this.#deps.primary
+    const { loadCoordinator } = this.#deps.primary
     // An invalid key throws here, before anything has changed.
     decodeKey(request.key)
     respond({ type: 'waiting' })
-    const definition = loads.loaderFor(request.namespace, { peer, mode: 'load' })
+    const definition = loadCoordinator.loaderFor(request.namespace, { peer, mode: 'load' })
     const run = definition && { definition, loader: definition }
-    return loads.loadLocally(peer, { ...request, run }, respond)
+    return loadCoordinator.loadLocally(peer, { ...request, run }, respond)
   }
 }

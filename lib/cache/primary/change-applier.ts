@@ -105,8 +105,8 @@ export interface ChangeApplierDeps
   extends Pick<Context, 'meshClock' | 'topology' | 'catalog' | 'versions' | 'cacheEvents'> {
   readonly tombstoneTtlMs: number
   readonly store: Store
-  readonly loads: Pick<LoadCoordinator, 'changed'>
-  readonly partitions: Pick<Replicator, 'changed'>
+  readonly loadCoordinator: Pick<LoadCoordinator, 'changed'>
+  readonly replicator: Pick<Replicator, 'changed'>
   readonly changeRules: readonly ChangeRules[]
 }
 
@@ -284,8 +284,8 @@ export class ChangeApplier {
     expiry: Expiry,
     { isForRegions, regions = 'none', negative = false, stamp }: Mark = OWN_CHANGE
   ): StoredRecord {
-    const { catalog, meshClock, topology, versions, loads, store } = this.#deps
-    loads.changed(namespace, key)
+    const { catalog, meshClock, topology, versions, loadCoordinator, store } = this.#deps
+    loadCoordinator.changed(namespace, key)
     if (!isForRegions) this.setAside(namespace, key)
     const { expiresAtMs, lifetime } = this.#supersedingInSplit(namespace, key, expiry)
     const record = store.superseding({
@@ -337,11 +337,11 @@ export class ChangeApplier {
   }
 
   keepAside(change: StoredRecord): void {
-    const { store, meshClock, partitions, tombstoneTtlMs } = this.#deps
+    const { store, meshClock, replicator, tombstoneTtlMs } = this.#deps
     const record = { ...tombstoneFor(change, meshClock.now() + tombstoneTtlMs), key: ASIDE + change.key }
     // `put` would refuse it under a range tombstone.
     store.follow({ position: store.lastPosition(record.partition) + 1, record }, meshClock.now())
-    partitions.changed(record)
+    replicator.changed(record)
   }
 }
 

@@ -33,9 +33,9 @@ import { SYNCING_MS_MAX } from './scan-handler.ts'
 import { SoftClearRunner } from './soft-clear-runner.ts'
 
 export interface ClearHandlerDeps extends Pick<Context, 'clock' | 'meshClock' | 'server' | 'stats' | 'topology'> {
-  readonly primary: Pick<Primary, 'removeInVersion' | 'loads' | 'derived'>
-  readonly partitions: Pick<Replicator, 'isSyncing' | 'whenReady' | 'confirm'>
-  readonly holders: Pick<ReadLeaseManager, 'unconfirmedIn' | 'afterConfirmed'>
+  readonly primary: Pick<Primary, 'removeInVersion' | 'loadCoordinator' | 'derived'>
+  readonly replicator: Pick<Replicator, 'isSyncing' | 'whenReady' | 'confirm'>
+  readonly readLeases: Pick<ReadLeaseManager, 'unconfirmedIn' | 'afterConfirmed'>
   readonly loadBackoffs: Pick<LoadBackoffs, 'cleared'>
   readonly store: Pick<Store, 'addRangeTombstone' | 'namesIn' | 'countOf' | 'record' | 'lastPosition'>
 }
@@ -53,11 +53,11 @@ export class ClearHandler {
   /** A soft clear begins. The store does not get this tombstone, but it tells which values are old. */
   readonly softened = new Signal<RangeTombstone>()
   readonly #deps: ClearHandlerDeps
-  readonly #softClears: SoftClearRunner
+  readonly #softClearRunner: SoftClearRunner
 
   constructor(deps: ClearHandlerDeps) {
     this.#deps = deps
-    this.#softClears = new SoftClearRunner({ ...deps, soften: record => this.#remove(record, true) })
+    this.#softClearRunner = new SoftClearRunner({ ...deps, soften: record => this.#remove(record, true) })
     deps.server.handle('clear', (_, clear, respond) => {
       if (clear.stamp === 0) this.#firstRound(clear, respond)
       else if (clear.soft) this.#soften(clear, this.#afterHolders(clear, respond))
@@ -67,9 +67,9 @@ export class ClearHandler {
   }
 
   #afterHolders({ namespace }: Clear, respond: Respond): Respond {
-    const { holders } = this.#deps
+    const { readLeases } = this.#deps
     return reply => {
-      if (reply.type === 'cleared') holders.afterConfirmed(holders.unconfirmedIn(namespace), () => respond(reply))
+      if (reply.type === 'cleared') readLeases.afterConfirmed(readLeases.unconfirmedIn(namespace), () => respond(reply))
       else respond(reply)
     }
   }
@@ -110,7 +110,7 @@ export class ClearHandler {
 
   /** Replies when the backups have these deletes. The range tombstone does not cover their copies of the values. */
   #confirm(removed: readonly StoredRecord[], respond: Respond): void {
-    const { partitions, store, topology } = this.#deps
+    const { replicator, store, topology } = this.#deps
     let open = removed.length + 1
     // A backup that stays silent does not confirm the clear either.
     const onEnd = (): void => {
@@ -119,7 +119,7 @@ export class ClearHandler {
     if (removed.length > 0) respond({ type: 'waiting' })
     for (const { partition, namespace, key, backups } of removed) {
       const write = { namespace, key, backups, backupAcks: ACKS_ALL, position: store.lastPosition(partition) }
-      partitions.confirm(partition, write, SYNCING_MS_MAX, onEnd, () => {})
+      replicator.confirm(partition, write, SYNCING_MS_MAX, onEnd, () => {})
     }
     onEnd()
   }
@@ -128,7 +128,7 @@ export class ClearHandler {
     const { primary, topology } = this.#deps
     const ranges = tombstonesOf(clear, this.#deps)
     const viewHash = topology.viewHash()
-    const hasCapacity = this.#softClears.add(clear.namespace, ranges, isWhole => {
+    const hasCapacity = this.#softClearRunner.add(clear.namespace, ranges, isWhole => {
       this.#endBackoffs(clear)
       respond({ type: 'cleared', viewHash: isWhole && viewHash === topology.viewHash() ? viewHash : NOBODY.hash })
     })
@@ -136,7 +136,7 @@ export class ClearHandler {
     respond({ type: 'waiting' })
     for (const range of ranges) this.softened.emit(range)
     const { hasKey, tags } = this.#selectionOf(clear)
-    primary.loads.softCleared(hasKey, tags)
+    primary.loadCoordinator.softCleared(hasKey, tags)
   }
 
   #selectionOf({ kind, namespace, texts }: Clear): Selection {

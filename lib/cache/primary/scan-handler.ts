@@ -23,7 +23,7 @@ export const SYNCING_MS_MAX = 1_500
 
 export interface ScanHandlerDeps extends Pick<Context, 'meshClock' | 'server' | 'stats' | 'topology'> {
   readonly store: Store
-  readonly partitions: Pick<Replicator, 'isSyncing' | 'whenReady'>
+  readonly replicator: Pick<Replicator, 'isSyncing' | 'whenReady'>
 }
 
 type Reply = MessageOf<'page' | 'notPrimary'>
@@ -40,16 +40,16 @@ export class ScanHandler {
   }
 
   #answer(request: MessageOf<'keys'>, respond: (reply: Reply) => void): void {
-    const { topology, partitions } = this.#deps
+    const { topology, replicator } = this.#deps
     let first = request.partition
     while (first < PARTITIONS && !topology.isPrimaryOf(first)) first++
     const answer = (isReady: boolean): void => respond(this.#page(request, isReady ? -1 : first))
-    if (first === PARTITIONS || !partitions.whenReady(first, 'complete', SYNCING_MS_MAX, answer)) answer(true)
+    if (first === PARTITIONS || !replicator.whenReady(first, 'complete', SYNCING_MS_MAX, answer)) answer(true)
   }
 
   /** `anyway` is a partition that is listed although it may lack records. */
   #page(request: MessageOf<'keys'>, anyway: number): Reply {
-    const { store, stats, meshClock, topology, partitions } = this.#deps
+    const { store, stats, meshClock, topology, replicator } = this.#deps
     // The view determines which partitions a page covers, so both members need the same view.
     if (request.viewHash !== topology.viewHash()) return notPrimary(stats)
     const { namespace, prefix } = request
@@ -63,7 +63,7 @@ export class ScanHandler {
     for (let partition = request.partition; partition < PARTITIONS; partition++) {
       if (!topology.isPrimaryOf(partition)) continue
       const isFull = keys.length >= KEYS_PER_PAGE || characters >= CHARACTERS_PER_PAGE
-      const mustWait = partition !== anyway && partitions.isSyncing(partition)
+      const mustWait = partition !== anyway && replicator.isSyncing(partition)
       if (isFull || recordsSeen >= RECORDS_PER_PAGE || mustWait) return { type: 'page', keys, partition }
       recordsSeen += store.countOf(partition, 0)
       for (const key of store.keysIn(namespace, partition, commonPrefix, nowMs)) {

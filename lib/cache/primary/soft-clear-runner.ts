@@ -28,7 +28,7 @@ const RECORDS_PER_CHANGE = 16
 const SLICE_PAUSE_MS = 1
 
 export interface SoftClearRunnerDeps extends Pick<Context, 'clock' | 'stats' | 'topology'> {
-  readonly partitions: Pick<Replicator, 'isSyncing' | 'whenReady'>
+  readonly replicator: Pick<Replicator, 'isSyncing' | 'whenReady'>
   readonly store: Pick<Store, 'namesIn' | 'countOf' | 'record'>
   readonly soften: (record: StoredRecord | undefined) => void
 }
@@ -95,7 +95,7 @@ class StoreScan {
   }
 
   #walk(): void {
-    const { clock, topology, partitions } = this.#deps
+    const { clock, topology, replicator } = this.#deps
     // After a stall, others may have changed these keys. The callers ask again if they still wait.
     if (!topology.isCertain()) {
       // A skipped lap ends all running clears.
@@ -109,7 +109,7 @@ class StoreScan {
       const partition = this.#step % PARTITIONS
       if (!topology.isPrimaryOf(partition)) continue
       // A record that is here may be outdated. A soft delete would give it a version above that of the newer one.
-      if (!partitions.isSyncing(partition)) recordsSeen += this.#softenIn(partition)
+      if (!replicator.isSyncing(partition)) recordsSeen += this.#softenIn(partition)
       else if (this.#isWhole(oldest)) return this.#walkOnWhenSynced(partition, oldest.waitsUntilMs)
       else this.#lastSkippedStep = this.#step
     }
@@ -131,8 +131,8 @@ class StoreScan {
   }
 
   #walkOnWhenSynced(partition: number, untilMs: number): void {
-    const { clock, partitions } = this.#deps
-    partitions.whenReady(partition, 'complete', Math.max(0, untilMs - clock.monotonic()), isReady => {
+    const { clock, replicator } = this.#deps
+    replicator.whenReady(partition, 'complete', Math.max(0, untilMs - clock.monotonic()), isReady => {
       if (!isReady) this.#lastSkippedStep = this.#step++
       clock.defer(() => this.#walk())
     })

@@ -53,11 +53,11 @@ const MISSING_MAX = 16
 
 export interface WriteHandlerDeps
   extends Pick<Context, 'meshClock' | 'outbox' | 'server' | 'stats' | 'topology' | 'versions'> {
-  readonly primary: Pick<Primary, 'perform' | 'changes'>
+  readonly primary: Pick<Primary, 'perform' | 'changeApplier'>
   readonly dedupTable: DedupTable
-  readonly holders: Pick<ReadLeaseManager, 'isFree' | 'unconfirmedOf' | 'afterConfirmed'>
+  readonly readLeases: Pick<ReadLeaseManager, 'isFree' | 'unconfirmedOf' | 'afterConfirmed'>
   readonly store: Pick<Store, 'stampOf' | 'lastPosition'>
-  readonly partitions: Pick<Replicator, 'isSyncing' | 'isCaughtUp' | 'whenReady' | 'confirm'>
+  readonly replicator: Pick<Replicator, 'isSyncing' | 'isCaughtUp' | 'whenReady' | 'confirm'>
   readonly changeRules: readonly ChangeRules[]
 }
 
@@ -106,17 +106,17 @@ export class WriteHandler {
    * it needs no id. Undefined if another member must be asked.
    */
   now(write: ChangeOf<'write'>): MessageOf<'written' | 'tooLarge'> | undefined {
-    const { primary, partitions, topology, holders } = this.#deps
+    const { primary, replicator, topology, readLeases } = this.#deps
     const partition = topology.partitionOf(write.namespace, write.key)
-    if (!topology.isPrimaryOf(partition) || !partitions.isCaughtUp(partition)) return undefined
+    if (!topology.isPrimaryOf(partition) || !replicator.isCaughtUp(partition)) return undefined
     // After a stall, another member may be primary, and this one has not heard of it yet.
     const isAlone = write.backupAcks === 0 && !isEndedWrite(write) && topology.isCertain() && topology.hearsEnough()
-    if (!isAlone || !holders.isFree(write.namespace, write.key)) return undefined
+    if (!isAlone || !readLeases.isFree(write.namespace, write.key)) return undefined
     return primary.perform(write) as MessageOf<'written' | 'tooLarge'>
   }
 
   handle(writer: PeerId, signed: SignedChange, respond: OnAnswer): void {
-    const { dedupTable, meshClock, stats, primary, partitions, store, topology } = this.#deps
+    const { dedupTable, meshClock, stats, primary, replicator, store, topology } = this.#deps
     const { id, change } = signed
     const { namespace, key } = change
     const partition = topology.partitionOf(namespace, key)
@@ -124,7 +124,7 @@ export class WriteHandler {
     const known = dedupTable.replyTo(id, nowMs)
     if (known !== undefined) {
       if (known.type === 'writeExpired') return respond(known)
-      if (partitions.isSyncing(partition) && this.#waitForOthers(writer, signed, partition, respond, 'moved')) return
+      if (replicator.isSyncing(partition) && this.#waitForOthers(writer, signed, partition, respond, 'moved')) return
       stats.writesDeduplicatedTotal++
       for (const rules of this.#deps.changeRules) {
         const refusal = rules.repeated?.(change, known)
@@ -162,10 +162,10 @@ export class WriteHandler {
     respond: OnAnswer,
     refusal: 'notPrimary' | 'moved'
   ): boolean {
-    const { partitions } = this.#deps
+    const { replicator } = this.#deps
     const until = dependsOnTheValue(signed.change) || mayRenewTheValue(signed.change) ? 'complete' : 'caughtUp'
-    if (until === 'complete' ? !partitions.isSyncing(partition) : partitions.isCaughtUp(partition)) return false
-    const isWaiting = partitions.whenReady(partition, until, this.#leftMs(signed), isReady => {
+    if (until === 'complete' ? !replicator.isSyncing(partition) : replicator.isCaughtUp(partition)) return false
+    const isWaiting = replicator.whenReady(partition, until, this.#leftMs(signed), isReady => {
       if (isReady && !this.#withdrawn.has(signed)) this.handle(writer, signed, respond)
       else respond({ type: refusal })
     })
@@ -191,7 +191,7 @@ export class WriteHandler {
   /** The old value would get a new version, and win over the one that others wrote during a stall (requests.md Q8). */
   #shortensUnknownValue(change: Change, partition: number): boolean {
     if (change.type !== 'touch' || this.#unknownMs(change, partition) === 0) return false
-    return this.#deps.primary.changes.shortens(change)
+    return this.#deps.primary.changeApplier.shortens(change)
   }
 
   /** How long the write is refused, because the old value is unknown (requests.md Q8). */
@@ -208,13 +208,13 @@ export class WriteHandler {
   /** Gives the reply when enough backups have the change, and no near copy has the old value. */
   #answer(writer: PeerId, signed: SignedChange, partition: number, reply: ChangeResult, respond: OnAnswer): void {
     const { change } = signed
-    const invalidations = this.#deps.holders.unconfirmedOf(change.namespace, change.key, writer)
+    const invalidations = this.#deps.readLeases.unconfirmedOf(change.namespace, change.key, writer)
     const succeed = (): void => this.#afterHolders(invalidations, signed, reply, respond)
     if (!('backupAcks' in change) || !hasChangedKey(reply)) return succeed()
     // A delete waits for all backups (deletes.md T1).
     const backupAcks = isDeleteInEffect(change, reply) ? ACKS_ALL : change.backupAcks
     if (backupAcks === 0) return succeed()
-    const { partitions, store, outbox } = this.#deps
+    const { replicator, store, outbox } = this.#deps
     outbox.heldAnswerBytes += answerBytes(reply)
     const onEnd = (confirmed: Confirmed): void => {
       const { end } = confirmed
@@ -230,12 +230,12 @@ export class WriteHandler {
     const { namespace, key, backups } = change
     const write = { namespace, key, backups, backupAcks, position: store.lastPosition(partition) }
     // The write is made, and the caller goes on waiting for backups.
-    partitions.confirm(partition, write, this.#leftMs(signed), onEnd, () => respond({ type: 'waiting' }))
+    replicator.confirm(partition, write, this.#leftMs(signed), onEnd, () => respond({ type: 'waiting' }))
   }
 
   #afterHolders(awaited: readonly Invalidation[], signed: SignedChange, reply: ChangeResult, respond: OnAnswer): void {
     if (awaited.length === 0) return respond(reply)
-    this.#deps.holders.afterConfirmed(awaited, () => respond(reply), {
+    this.#deps.readLeases.afterConfirmed(awaited, () => respond(reply), {
       timeoutMs: this.#leftMs(signed),
       onTimeout: holder => respond({ type: 'holderLate', holder }),
       onSlow: () => respond({ type: 'waiting' })

@@ -50,7 +50,7 @@ export class Discovery {
   mayOthersExist = true
   readonly #deps: DiscoveryDeps
   readonly #aloneWarning: AloneWarning
-  readonly #refusals = new RefusalTracker()
+  readonly #refusalTracker = new RefusalTracker()
   readonly #stopped = new AbortController()
   #own: readonly Address[] = []
   /** The last answer of each source. Without it, a failure of DNS would admit a process that all others refuse. */
@@ -71,7 +71,7 @@ export class Discovery {
 
   /** See `RefusalTracker`. */
   get refusedBy(): number {
-    return this.#refusals.count
+    return this.#refusalTracker.count
   }
 
   /** The latest answers of all sources. */
@@ -151,7 +151,7 @@ export class Discovery {
     // A new link may be reported one turn after its dial has completed.
     clock.defer(() => {
       this.mayOthersExist = mayOthersExist && this.#rounds < SILENT_ROUNDS_MAX
-      this.#refusals.roundOver(refusalsIn(named, failed, this.#own), others() + 1, this.#rounds >= EARLY_ROUNDS)
+      this.#refusalTracker.roundOver(refusalsIn(named, failed, this.#own), others() + 1, this.#rounds >= EARLY_ROUNDS)
       onRoundOver()
     })
     this.#warnIfAlone(beganMs, [...addresses], failed)

@@ -80,9 +80,9 @@ export class Membership {
   /** View syncs that callers wait for. */
   readonly #runningSyncs = new Map<PeerId, { readonly promise: Promise<void>; readonly resolve: () => void }>()
   readonly #busyWarning: BusyWarning
-  readonly #starvation = new StarvationDetector()
+  readonly #starvationDetector = new StarvationDetector()
   readonly #stopped = new AbortController()
-  readonly #waits: ConditionWaiter
+  readonly #conditionWaiter: ConditionWaiter
   #unsubscribe: Cancel = () => {}
   #disarmTick: Cancel = () => {}
 
@@ -97,11 +97,11 @@ export class Membership {
       isKnown: (address, peer) => this.#isKnown(address, peer),
       isOther: peer => this.#isOther(peer),
       others: () => this.#others,
-      onRoundOver: () => this.#waits.recheck()
+      onRoundOver: () => this.#conditionWaiter.recheck()
     })
     this.#busyWarning = new BusyWarning(deps.log)
     this.#gossip = new Gossip('members', memberGossip, deps)
-    this.#waits = new ConditionWaiter(deps.clock, this.#stopped.signal)
+    this.#conditionWaiter = new ConditionWaiter(deps.clock, this.#stopped.signal)
     deps.links.listen(MEMBERSHIP_MESSAGES, (peer, message) => this.#step({ type: 'message', peer, message }))
     deps.links.viewHashReceived.on(({ peer, viewHash }) => this.#step({ type: 'viewHash', peer, viewHash }))
   }
@@ -120,9 +120,9 @@ export class Membership {
     this.#tickLater(this.#deps.clock.cpuMs())
     await this.discovery.start(addresses)
     // A broken path must not keep this member out for ever.
-    await this.#waits.until(() => this.#isComplete(), { timeoutMs: JOIN_MS_MAX })
+    await this.#conditionWaiter.until(() => this.#isComplete(), { timeoutMs: JOIN_MS_MAX })
     this.#hasJoined = true
-    this.#waits.recheck()
+    this.#conditionWaiter.recheck()
   }
 
   /** From now on, this member has partitions. `placementId`: the member whose partitions it has, if it has come back. */
@@ -151,7 +151,7 @@ export class Membership {
   /** Says goodbye, and waits up to `timeoutMs` for the answers. `hasHandedOver`: other members have all its records. */
   async leave(timeoutMs: number, hasHandedOver: boolean): Promise<void> {
     this.#step({ type: 'leave', hasHandedOver })
-    await this.#waits.until(() => this.#protocol.isLeaveAcknowledged(), { timeoutMs })
+    await this.#conditionWaiter.until(() => this.#protocol.isLeaveAcknowledged(), { timeoutMs })
   }
 
   /** The goodbye of a process that is exiting: it posts the messages, and neither gossips nor calls a listener. */
@@ -164,7 +164,7 @@ export class Membership {
     this.#stopped.abort()
     this.#unsubscribe()
     this.#disarmTick()
-    this.#waits.recheck()
+    this.#conditionWaiter.recheck()
     for (const peer of [...this.#runningSyncs.keys()]) this.#viewSyncEnded(peer)
     await this.discovery.stop()
   }
@@ -190,7 +190,7 @@ export class Membership {
 
   /** See `StarvationDetector.deathDelayMs`. */
   get deathDelayMs(): number {
-    return this.#starvation.deathDelayMs(this.#deps.clock.monotonic())
+    return this.#starvationDetector.deathDelayMs(this.#deps.clock.monotonic())
   }
 
   /**
@@ -228,7 +228,7 @@ export class Membership {
     const sinceMs = this.#deps.clock.monotonic()
     await this.syncViewWith(peer)
     const timeoutMs = REFUTE_MS_MAX - (this.#deps.clock.monotonic() - sinceMs)
-    await this.#waits.until(() => !this.#protocol.hasToRefute(peer), { timeoutMs })
+    await this.#conditionWaiter.until(() => !this.#protocol.hasToRefute(peer), { timeoutMs })
   }
 
   /**
@@ -237,7 +237,7 @@ export class Membership {
    */
   async whenReady(members: number, count: () => number, options: WaitOptions): Promise<void> {
     const isReady = (): boolean => this.#hasJoined && this.#isComplete() && count() >= members
-    if (!(await this.#waits.until(isReady, options)))
+    if (!(await this.#conditionWaiter.until(isReady, options)))
       throw this.#notReady(count(), members, options.timeoutMs as number)
     if (this.#stopped.signal.aborted)
       throw new MeshError('ERR_MESH_LEFT', `This member has left the mesh '${this.#deps.mesh}' before it was ready.`)
@@ -274,7 +274,7 @@ export class Membership {
     this.certainUntilMs = this.#protocol.certainUntilMs
     this.#deps.outbox.viewHash = this.view.hash
     for (const effect of effects) this.#perform(effect)
-    this.#waits.recheck()
+    this.#conditionWaiter.recheck()
   }
 
   /** Callers wait by the same rule (`Topology.isCertain`), and only the end of an uncertainty wakes them. */
@@ -410,7 +410,7 @@ export class Membership {
       const cpuMs = clock.cpuMs()
       const lateMs = nowMs - sinceMs - TICK_EVERY_MS
       const computedMs = cpuMs - processorBeforeMs
-      const graceMs = this.#starvation.ticked(lateMs, computedMs, nowMs)
+      const graceMs = this.#starvationDetector.ticked(lateMs, computedMs, nowMs)
       this.eventLoopDelayMs = Math.max(lateMs, this.eventLoopDelayMs * DELAY_FADES)
       // Nobody waits for a member without keys, or for one that is alone.
       if (this.self.weight > 0 && this.view.present().length > 1) this.#busyWarning.ticked(lateMs, computedMs, nowMs)
@@ -419,7 +419,7 @@ export class Membership {
       this.tickedWallMs = clock.wall()
       this.#deps.meshClock.steer(nowMs, this.tickedWallMs)
       this.#stepHeard(sinceMs)
-      this.#step({ type: 'tick', awaited: this.#waits.isAnyOpen || this.#runningSyncs.size > 0, graceMs })
+      this.#step({ type: 'tick', awaited: this.#conditionWaiter.isAnyOpen || this.#runningSyncs.size > 0, graceMs })
       if (!this.#stopped.signal.aborted) this.#tickLater(cpuMs)
     })
   }

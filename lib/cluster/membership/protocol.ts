@@ -62,7 +62,7 @@ export type MembershipEvent =
 
 export class MembershipProtocol {
   readonly #memberTable: MemberTable
-  readonly #reconnects: Reconnector
+  readonly #reconnector: Reconnector
   readonly #failureDetector: FailureDetector
   readonly #viewSync: ViewSync
   readonly #minMembers: number
@@ -72,7 +72,7 @@ export class MembershipProtocol {
 
   constructor(deps: { self: MemberRecord; random: Random; stats: Stats; nowMs: number; minMembers: number }) {
     this.#memberTable = new MemberTable(deps.self, deps.random, deps.stats)
-    this.#reconnects = new Reconnector(this.#memberTable)
+    this.#reconnector = new Reconnector(this.#memberTable)
     this.#failureDetector = new FailureDetector(this.#memberTable, deps.minMembers > 1)
     this.#viewSync = new ViewSync(this.#memberTable)
     this.#minMembers = deps.minMembers
@@ -208,7 +208,7 @@ export class MembershipProtocol {
         return this.#linkUp(event.record, event.relay, nowMs)
       case 'linkRefused':
         return this.#withPeer(event.peer, peerState => {
-          this.#reconnects.dialFailed(peerState, nowMs)
+          this.#reconnector.dialFailed(peerState, nowMs)
           // The peer may be in the view by gossip alone. It answers each dial, so it would never be suspected.
           this.#failureDetector.fallSilent(peerState, nowMs)
         })
@@ -229,7 +229,7 @@ export class MembershipProtocol {
       case 'dialFailed':
         return this.#withPeer(event.peer, peerState => this.#dialFailed(peerState, event, nowMs))
       case 'dialAnswered':
-        return this.#withPeer(event.peer, peerState => this.#reconnects.dialAnswered(peerState, nowMs))
+        return this.#withPeer(event.peer, peerState => this.#reconnector.dialAnswered(peerState, nowMs))
       case 'syncView':
         return this.#syncView(event.peer, nowMs)
       case 'tick':
@@ -275,7 +275,7 @@ export class MembershipProtocol {
   #linkUp(record: MemberFields, relay: PeerId | undefined, nowMs: number): void {
     const peerState = this.#memberTable.peerStateOf(record, nowMs)
     this.#viewSync.reset(peerState)
-    this.#reconnects.linkUp(peerState, relay, nowMs)
+    this.#reconnector.linkUp(peerState, relay, nowMs)
     this.#failureDetector.linkUp(peerState, nowMs)
     // The peer may have refuted its death to others before it was linked to this member.
     if (peerState.refutedDeath?.alive.instanceId === record.instanceId) this.#memberTable.sendRefutedDeath(peerState)
@@ -288,9 +288,9 @@ export class MembershipProtocol {
     this.#failureDetector.linkDown(peerState, nowMs)
     this.#viewSync.reset(peerState)
     this.#memberTable.acceptDeath(peerState, nowMs)
-    this.#reconnects.linkDown(peerState, nowMs)
+    this.#reconnector.linkDown(peerState, nowMs)
     // Only the path from here is broken, so a dial may get no answer for seconds.
-    if (isPathBroken) this.#reconnects.relay(peerState)
+    if (isPathBroken) this.#reconnector.relay(peerState)
   }
 
   #handleMessage(peerState: PeerState, message: MembershipMessage, nowMs: number): void {
@@ -312,7 +312,7 @@ export class MembershipProtocol {
         return this.#failureDetector.handleProbe(peer, message.peer, nowMs)
       case 'probed':
         this.#failureDetector.answered(peer, message.peer, message.heard, nowMs)
-        if (message.heard) this.#withPeer(message.peer, silent => this.#reconnects.relay(silent))
+        if (message.heard) this.#withPeer(message.peer, silent => this.#reconnector.relay(silent))
         return
       case 'view':
         return this.#viewSync.handleView(peerState, message)
@@ -351,13 +351,13 @@ export class MembershipProtocol {
     { foundOther, hasExited }: Extract<MembershipEvent, { type: 'dialFailed' }>,
     nowMs: number
   ): void {
-    this.#reconnects.dialFailed(peerState, nowMs)
+    this.#reconnector.dialFailed(peerState, nowMs)
     if (peerState.isLinked) return
     peerState.hasExited ||= hasExited
-    if (this.view.get(peerState.peer) === undefined) return this.#reconnects.forget(peerState.peer)
+    if (this.view.get(peerState.peer) === undefined) return this.#reconnector.forget(peerState.peer)
     // Another member has this address now, so there is nothing left to dial.
     if (foundOther) peerState.addresses = []
-    else this.#reconnects.relay(peerState)
+    else this.#reconnector.relay(peerState)
     this.#failureDetector.unreachable(peerState, nowMs)
   }
 
@@ -383,7 +383,7 @@ export class MembershipProtocol {
   #tick(isAwaited: boolean, nowMs: number): void {
     this.#tickedAtMs = nowMs
     if (this.#memberTable.hasLeft) return this.#repeatLeave(nowMs)
-    this.#reconnects.tick(nowMs)
+    this.#reconnector.tick(nowMs)
     let pings = 0
     for (const peerState of this.#memberTable.peerStates.values()) {
       const mayPing = isAwaited && peerState.isLinked && pings < PINGS_PER_TICK_MAX

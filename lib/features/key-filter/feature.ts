@@ -18,7 +18,7 @@ export function keyFilter(modules: Modules): Feature {
   return {
     calls: { keyFilter: definition => new KeyFilterHandle({ ...deps, definition }) },
     loads: { mayExist: (namespace, key) => filters.mayExist(namespace, key) },
-    life: { viewChanged: view => filters.viewChanged(view) }
+    lifecycle: { viewChanged: view => filters.viewChanged(view) }
   }
 }
 

@@ -22,7 +22,7 @@ const LATE_MS_MAX = 1_000
 
 export interface KeyFiltersDeps
   extends Pick<Context, 'clock' | 'meshClock' | 'topology' | 'stats' | 'links' | 'outbox' | 'versions'>,
-    Pick<Modules, 'membership' | 'store' | 'partitions' | 'loadRules'> {}
+    Pick<Modules, 'membership' | 'store' | 'replicator' | 'loadRules'> {}
 
 export class KeyFilters {
   readonly #deps: KeyFiltersDeps
@@ -55,13 +55,13 @@ export class KeyFilters {
 
   /** False only for a key that does not exist. Only the primary of the key can tell. */
   mayExist(namespace: string, key: string): boolean {
-    const { store, partitions, topology, clock, meshClock, stats, loadRules, versions, membership } = this.#deps
+    const { store, replicator, topology, clock, meshClock, stats, loadRules, versions, membership } = this.#deps
     const partition = topology.partitionOf(namespace, key)
     const found = store.valueInPlace(NUMBERED, encodeKey(filterKeyOf(namespace, partition), ''), meshClock.now())
     if (found === undefined || mayExist(defaultCodec.decode(found.bytes) as PartitionFilter, key)) return true
     // The filter outlives its option, but then no member adds the new keys.
     if (versions.membersThat(namespace, cache => cache.hasFilter).length === 0) return true
-    if (partitions.isSyncing(partition) || partitions.mayBeOld(found)) return true
+    if (replicator.isSyncing(partition) || replicator.mayBeOld(found)) return true
     if (!this.#quorum.mayDeny(clock.monotonic()) || !topology.isCertain() || topology.isAnySilent()) return true
     if (!loadRules.isInformed() || membership.eventLoopDelayMs > LATE_MS_MAX) return true
     stats.loadsDeniedTotal++

@@ -45,7 +45,7 @@ export function originWrites(modules: Modules): Feature {
       isOriginWritePending: (namespace, key) => behind.isPending(namespace, key),
       whenWritten: (namespace, key, onEnd) => behind.whenWritten(namespace, key, onEnd)
     },
-    life: {
+    lifecycle: {
       gauges: () => ({ originWritesPending: behind.size }),
       tableChanged: () => {
         behind.tableChanged()
@@ -80,7 +80,7 @@ interface LaterWrites extends Pick<WriteBehindDeps, 'mayBeReplaced' | 'isReplace
 
 /** Others go on without a member that they have declared dead. It learns their writes when it takes its keys again (M7). */
 function laterWrites(modules: Modules): LaterWrites {
-  const { membership, meshClock, topology, partitions, store, versions } = modules
+  const { membership, meshClock, topology, replicator, store, versions } = modules
   let backStamp = 0
   membership.declaredDead.on(() => {
     backStamp = stampOf(meshClock.now())
@@ -88,7 +88,7 @@ function laterWrites(modules: Modules): LaterWrites {
   return {
     wasAwaySince: ({ stamp }) => stamp < backStamp,
     mayBeReplaced: ({ partition, stamp }) =>
-      !topology.isCertain() || (stamp < backStamp && partitions.isSyncing(partition)),
+      !topology.isCertain() || (stamp < backStamp && replicator.isSyncing(partition)),
     isReplaced: write =>
       write.stamp < backStamp &&
       topology.versionsOf(write.namespace).some(version => {

@@ -28,7 +28,7 @@ const ROW_DELETED: Mark = { isForRegions: true, negative: true }
 
 export interface OriginChangesDeps
   extends Pick<Context, 'meshClock' | 'stats' | 'topology' | 'versions' | 'tombstoneTtlMs'> {
-  readonly clears: Pick<ClearHandler, 'softened'>
+  readonly clearHandler: Pick<ClearHandler, 'softened'>
   readonly primary: Primary
   readonly store: Pick<Store, 'record' | 'put' | 'stampOf' | 'tombstoneOver'>
   readonly behind: WriteBehind
@@ -38,7 +38,7 @@ export interface OriginChangesDeps
 
 export class OriginChanges implements ChangeRules {
   readonly #deps: OriginChangesDeps
-  readonly #changes: ChangeApplier
+  readonly #changeApplier: ChangeApplier
   readonly #tokens: FencingTokens
   /** The replies in the deduplication table whose writes this member has queued. */
   readonly #queued = new WeakSet<ChangeResult>()
@@ -47,11 +47,11 @@ export class OriginChanges implements ChangeRules {
 
   constructor(deps: OriginChangesDeps) {
     this.#deps = deps
-    this.#changes = deps.primary.changes
+    this.#changeApplier = deps.primary.changeApplier
     this.#tokens = deps.tokens
     // Widening these removes no stored value, so it does not count in the metrics of the member.
     this.#softClears = new RangeTombstones(deps.tombstoneTtlMs, { rangeTombstonesFoldedTotal: 0 })
-    deps.clears.softened.on(tombstone => {
+    deps.clearHandler.softened.on(tombstone => {
       this.#softClears.expire(tombstone.atMs)
       if (!deps.tokens.isEmpty) this.#softClears.add(tombstone, tombstone.atMs)
     })
@@ -114,8 +114,10 @@ export class OriginChanges implements ChangeRules {
   }
 
   #inCache(write: StorableWrite): Made<MessageOf<'written' | 'removed' | 'compared' | 'tooLarge'>> {
-    if (write.type === 'write') return this.#changes.write(write)
-    return write.type === 'remove' ? this.#changes.remove(write, ROW_DELETED) : this.#changes.compareAndSet(write)
+    if (write.type === 'write') return this.#changeApplier.write(write)
+    return write.type === 'remove'
+      ? this.#changeApplier.remove(write, ROW_DELETED)
+      : this.#changeApplier.compareAndSet(write)
   }
 
   /** The versions of a comparison were compared when its token was issued. */
@@ -124,15 +126,15 @@ export class OriginChanges implements ChangeRules {
     const issuedStamp = this.#tokens.stampOf(namespace, key)
     const isGood = this.#tokens.close(namespace, key, write.fencingToken)
     // A caller that has not written to the origin returns its token in this way too. So the row may still be there.
-    if (write.type === 'remove') return this.#changes.remove(write)
+    if (write.type === 'remove') return this.#changeApplier.remove(write)
     const { bytes, ttlMs, keep } = write
     // The value may have been touched while `writer` ran. If it has expired, the new one expires at once: `ttlMs` is 0.
-    const kept = write.type === 'compareAndSet' && write.keepTtl ? this.#changes.valueAt(write) : undefined
+    const kept = write.type === 'compareAndSet' && write.keepTtl ? this.#changeApplier.valueAt(write) : undefined
     const expiry = kept === undefined ? expiryFrom(this.#deps.meshClock.now(), ttlMs, keep) : expiryWithTags(kept, keep)
     const isCleared = this.#isClearedSince(issuedStamp, { namespace, key, lifetime: expiry.lifetime })
     // The origin has the value already. So even one that is too large is not refused.
-    const canStay = isGood && !isCleared && this.#changes.excess(namespace, key, bytes, expiry) === undefined
-    const record = canStay ? this.#changes.put(write, 'value', bytes, expiry) : this.#leaveEmpty(write)
+    const canStay = isGood && !isCleared && this.#changeApplier.excess(namespace, key, bytes, expiry) === undefined
+    const record = canStay ? this.#changeApplier.put(write, 'value', bytes, expiry) : this.#leaveEmpty(write)
     const made = { stamp: record.stamp }
     return {
       reply: write.type === 'write' ? { type: 'written', ...made } : { type: 'compared', done: true, ...made },
@@ -155,7 +157,7 @@ export class OriginChanges implements ChangeRules {
     if (this.#tokens.refuses(namespace, key, exclusive)) return refused('busy')
     // A queued write of the row is older, and must reach the origin first.
     if ([namespace, ...versions.othersOf(namespace)].some(version => behind.hurry(version, key))) return refused('busy')
-    const found = this.#changes.valueAt(request)
+    const found = this.#changeApplier.valueAt(request)
     if (exclusive && (found?.stamp ?? 0) !== request.expectedStamp) return refused('differs')
     const partition = topology.partitionOf(namespace, key)
     const stamp = meshClock.stamp()
@@ -178,10 +180,10 @@ export class OriginChanges implements ChangeRules {
       const hasValue = primary.stored(namespace, key) !== undefined
       return {
         reply,
-        record: hasValue ? this.#leaveEmpty({ namespace, key }) : this.#changes.delete({ namespace, key })
+        record: hasValue ? this.#leaveEmpty({ namespace, key }) : this.#changeApplier.delete({ namespace, key })
       }
     }
-    primary.loads.changed(namespace, key)
+    primary.loadCoordinator.changed(namespace, key)
     const record = { ...found, isForRegions: true }
     store.put(record)
     return { reply, record }
@@ -190,6 +192,6 @@ export class OriginChanges implements ChangeRules {
   /** This member does not know what the origin has. So the key is left empty, and the next read loads it. */
   #leaveEmpty(target: Target): StoredRecord {
     this.#deps.stats.originWritesContestedTotal++
-    return this.#changes.delete(target)
+    return this.#changeApplier.delete(target)
   }
 }

@@ -43,7 +43,7 @@ export interface OriginWritesDeps
     Context,
     'clock' | 'random' | 'stats' | 'topology' | 'tracing' | 'throttledLog' | 'timeoutMs' | 'versions'
   > {
-  readonly reads: Pick<ReadCoalescer, 'read'>
+  readonly readCoalescer: Pick<ReadCoalescer, 'read'>
   readonly tokens: Pick<FencingTokens, 'end'>
   readonly writeClient: WriteClient
 }
@@ -146,7 +146,7 @@ export class OriginWrites {
     const target = { definition, key: decodeKey(write.key), encodedKey: write.key }
     const request = { ...target, ...readOptionsOf(definition), freshness: 'refresh', isExact: true } as const
     const limits = { signal: undefined, timeoutMs, beganMs: this.#deps.clock.monotonic() }
-    return (await this.#deps.reads.read(request, limits))?.negative === false
+    return (await this.#deps.readCoalescer.read(request, limits))?.negative === false
   }
 
   /** Undefined if the key had another version. */

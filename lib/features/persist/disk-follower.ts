@@ -37,7 +37,7 @@ const NONE: readonly never[] = []
 
 export interface DiskFollowerDeps {
   readonly store: Pick<Store, 'lastPosition' | 'changesIn' | 'rangeTombstonesSince' | 'changeFeed'>
-  readonly partitions: Pick<Replicator, 'historyOf' | 'logOf' | 'removals' | 'cut'>
+  readonly replicator: Pick<Replicator, 'historyOf' | 'logOf' | 'purgeTracker' | 'cut'>
   readonly dedupTable: Pick<DedupTable, 'writesOf'>
   readonly topology: Pick<Topology, 'state'>
   /** Undefined if that is unknown (`persisted-caches.ts`). */
@@ -60,12 +60,12 @@ export class DiskFollower {
 
   constructor(deps: DiskFollowerDeps) {
     this.#deps = deps
-    deps.partitions.removals.dropped.on(({ partition, namespace, key, position = Number.POSITIVE_INFINITY }) => {
+    deps.replicator.purgeTracker.dropped.on(({ partition, namespace, key, position = Number.POSITIVE_INFINITY }) => {
       // The files may have an older value of the key, which lacks the tag that has removed this one.
       if (position > (this.#positions[partition] as number)) this.#noteDropped(partition, { namespace, key })
     })
     // The history of a log does not show each cut, because a new copy may have the same history.
-    deps.partitions.cut.on(({ partition, position }) => {
+    deps.replicator.cut.on(({ partition, position }) => {
       if (position < (this.#positions[partition] as number)) this.#logs[partition] = undefined
     })
   }
@@ -75,7 +75,7 @@ export class DiskFollower {
     // These keys may have got new values later in the files.
     this.#dropped.clear()
     for (let partition = 0; partition < PARTITIONS; partition++) {
-      const log = this.#deps.partitions.logOf(partition)
+      const log = this.#deps.replicator.logOf(partition)
       if (log.history.length === 0) continue
       this.#positions[partition] = this.#deps.store.lastPosition(partition)
       this.#logs[partition] = log
@@ -145,12 +145,12 @@ export class DiskFollower {
   #hasChanged(partition: number): boolean {
     const last = this.#deps.store.lastPosition(partition)
     if (last === 0 && this.#positions[partition] === 0) return false
-    const { partitions, topology } = this.#deps
+    const { replicator, topology } = this.#deps
     // If only the files have it, they must hear that it was purged. But they keep what a leaving member gives to others,
     // because those may have no disk.
     if (last === 0 && topology.state === 'leaving') return false
     const isSame =
-      this.#positions[partition] === last && this.#logs[partition]?.history === partitions.historyOf(partition)
+      this.#positions[partition] === last && this.#logs[partition]?.history === replicator.historyOf(partition)
     return !isSame || this.#dropped.has(partition)
   }
 
@@ -169,8 +169,8 @@ export class DiskFollower {
   }
 
   #partOf(partition: number, bytesMax: number): DiskPart {
-    const { store, partitions, dedupTable } = this.#deps
-    const log = partitions.logOf(partition)
+    const { store, replicator, dedupTable } = this.#deps
+    const log = replicator.logOf(partition)
     const known = this.#logs[partition]
     const position = this.#positions[partition] as number
     const isWhole = known === undefined || log.depth !== known.depth

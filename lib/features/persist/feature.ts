@@ -9,7 +9,7 @@ export function persistOn(disk: Disk): MakeFeature {
     const persistence = new Persistence({ ...modules, disk })
     const { writer } = persistence
     return {
-      life: {
+      lifecycle: {
         joined: () => persistence.restore(),
         allowsWeight: () => !persistence.isReturning,
         gauges: () => ({ diskBytes: writer.bytes, diskLagMs: writer.lagMs }),

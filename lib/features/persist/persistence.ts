@@ -62,7 +62,7 @@ export class Persistence {
     const orphanedFiles = new OrphanedFiles(deps)
     this.writer = new DiskWriter({ ...deps, placement: this.#placement, follower: this.#follower, orphanedFiles })
     this.#startedMs = clock.monotonic()
-    deps.partitions.requests.hold()
+    deps.replicator.replicaHandler.hold()
     this.#caches.excluded.on(() => this.writer.purge())
     this.#caches.included.on(() => this.#follower.writeAllAgain())
   }
@@ -72,18 +72,18 @@ export class Persistence {
    * that it had. So its records are where they belong, and need not move.
    */
   async restore(): Promise<string | undefined> {
-    const { disk, clock, topology, partitions } = this.#deps
+    const { disk, clock, topology, replicator } = this.#deps
     let restored: Restored | undefined
     try {
       const left = await this.#inTime(disk.open(topology.isServed() ? 0 : OPEN_MS_MAX))
       restored = left && (await this.#read(left))
       // With records, this member must take its partitions right after its answer. Primaries may lack the capacity for them.
-      if (restored === undefined) partitions.requests.release()
+      if (restored === undefined) replicator.replicaHandler.release()
       await this.#inTime(disk.begin())
     } catch (error) {
       this.writer.broke(error)
     }
-    partitions.requests.release()
+    replicator.replicaHandler.release()
     const last = restored?.last
     this.writer.start(last, restored?.bytes, restored?.frames)
     const members = last === undefined || this.#isOutlived(last) ? 0 : last.members
@@ -128,7 +128,7 @@ export class Persistence {
 
   /** Undefined if the files do not count. */
   async #read({ all, latest }: LeftFrames): Promise<Restored | undefined> {
-    const { disk, log, partitions } = this.#deps
+    const { disk, log, replicator } = this.#deps
     const replay = new Replay({ ...this.#deps, isVoid: namespace => this.#isVoid(namespace) })
     try {
       const restored = (await this.#isOfPresentMesh(latest)) ? undefined : await this.#replay(all, replay)
@@ -140,7 +140,7 @@ export class Persistence {
         return restored
       }
       replay.undo()
-      partitions.requests.release()
+      replicator.replicaHandler.release()
       if (restored !== undefined)
         log.info({}, 'this member starts without its files, because it comes more than tombstoneTtl after the others')
     } catch (error) {

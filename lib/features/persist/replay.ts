@@ -22,7 +22,7 @@ const SWEEP_EVERY_MS = 60_000
 const SWEEP_AFTER_SHARE = 1 / 64
 const SWEEP_AFTER_BYTES_MAX = 256 * 1024
 
-export interface ReplayDeps extends Pick<Modules, 'clock' | 'meshClock' | 'store' | 'partitions' | 'dedupTable'> {
+export interface ReplayDeps extends Pick<Modules, 'clock' | 'meshClock' | 'store' | 'replicator' | 'dedupTable'> {
   /** The records of this cache must not come back. That may become true while the files are read. */
   readonly isVoid: (namespace: string) => boolean
 }
@@ -41,9 +41,9 @@ export class Replay {
   constructor(deps: ReplayDeps) {
     this.#deps = deps
     // There may be less memory than before.
-    deps.partitions.removals.emptied.on(partition => this.#logs.delete(partition))
+    deps.replicator.purgeTracker.emptied.on(partition => this.#logs.delete(partition))
     // The partition has no log yet, so it cannot remember the purge (replication.md P7).
-    deps.partitions.removals.purged.on(({ partition, position, purge }) => {
+    deps.replicator.purgeTracker.purged.on(({ partition, position, purge }) => {
       const log = this.#logs.get(partition)
       if (log !== undefined)
         this.#logs.set(partition, { ...log, purged: joined(log.purged, purgeMarkOf(purge, position)) })
@@ -117,12 +117,12 @@ export class Replay {
   }
 
   #follow({ position, record, writes }: Entry, atMs: number): void {
-    const { store, partitions, dedupTable, isVoid } = this.#deps
+    const { store, replicator, dedupTable, isVoid } = this.#deps
     const { partition, namespace, backups } = record
     this.namespaces.add(namespace)
     if (isVoid(namespace)) {
       // Other copies of this log may have brought the record back, and deletes would not reach it there (persistence.md D2).
-      partitions.removals.cleared(partition, position, { namespace, stamp: VOID_STAMP, backups }, false)
+      replicator.purgeTracker.cleared(partition, position, { namespace, stamp: VOID_STAMP, backups }, false)
       store.drop(namespace, record.key)
       this.hasVoidRecords = true
       return
@@ -137,7 +137,7 @@ export class Replay {
 
   /** The logs count from now on, as those of a member that was paused. */
   async end(atMs: number): Promise<void> {
-    const { store, clock, meshClock, partitions } = this.#deps
+    const { store, clock, meshClock, replicator } = this.#deps
     // A crash loop would move the clock further ahead with each start (persistence.md D4).
     if (isFarAhead(atMs, clock.wall())) await pause(clock, CLOCK_AHEAD_MS)
     // New versions must be above those in the files, even if the clock of this machine was set back.
@@ -150,7 +150,7 @@ export class Replay {
     }
     // Members that have left earlier may not have heard of them (deletes.md T5).
     store.prolongRangeTombstones(meshClock.now() - atMs)
-    for (const [partition, log] of this.#logs) partitions.restored(partition, log)
+    for (const [partition, log] of this.#logs) replicator.restored(partition, log)
     this.#logs.clear()
   }
 

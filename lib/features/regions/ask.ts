@@ -78,7 +78,7 @@ function resultFrom({ versions }: Pick<Context, 'versions'>, namespace: string, 
 
 export interface AnswerDeps
   extends Pick<Context, 'self' | 'client' | 'server' | 'meshClock' | 'topology' | 'outbox' | 'versions'> {
-  readonly primary: Pick<Primary, 'loads'>
+  readonly primary: Pick<Primary, 'loadCoordinator'>
 }
 
 /** Reads the value for another region, at the primary in this one. */
@@ -107,7 +107,7 @@ function valueIn({ self, meshClock, outbox, primary }: AnswerDeps, asked: PeerId
   if (reply.type === 'lease' && asked !== undefined) {
     // The primary has no loader, and asks this member to load. Other callers must not wait for that.
     const notice = { type: 'releaseLease', lease: reply.lease, instanceId: reply.instanceId } as const
-    if (asked === self) primary.loads.leaseReleased(self, notice)
+    if (asked === self) primary.loadCoordinator.leaseReleased(self, notice)
     else outbox.post(asked, 0, notice)
   }
   const hasValue = reply.type === 'hit' || (reply.type === 'loaded' && reply.code === 'value')

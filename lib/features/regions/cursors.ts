@@ -23,7 +23,7 @@ export type Progress = Omit<MessageOf<'regionPositions'>, 'type'>
 export type Cursor = Progress['positions'][number]
 
 export interface CursorsDeps extends Pick<Context, 'topology'> {
-  readonly partitions: Pick<Replicator, 'isTaken' | 'historyOf' | 'logOf'>
+  readonly replicator: Pick<Replicator, 'isTaken' | 'historyOf' | 'logOf'>
 }
 
 export class Cursors {
@@ -47,11 +47,11 @@ export class Cursors {
 
   /** A new primary may have lost the end of the log, and given the same positions to other changes. */
   positionOf(partition: number): number {
-    const { partitions } = this.#deps
+    const { replicator } = this.#deps
     const history = this.#histories[partition]
-    if (history !== undefined && partitions.isTaken(partition) && history !== partitions.historyOf(partition)) {
+    if (history !== undefined && replicator.isTaken(partition) && history !== replicator.historyOf(partition)) {
       const upTo = this.#positions[partition] as number
-      this.move(partition, forkOf(partitions.logOf(partition), { history, upTo }))
+      this.move(partition, forkOf(replicator.logOf(partition), { history, upTo }))
     }
     return this.#positions[partition] as number
   }
@@ -65,12 +65,12 @@ export class Cursors {
     const upTo = this.positionOf(partition)
     if (position > upTo) return true
     // A backup may have heard the position of another log, from the other side of a split.
-    const own = { history: this.#deps.partitions.historyOf(partition), upTo }
+    const own = { history: this.#deps.replicator.historyOf(partition), upTo }
     const history = this.#histories[partition] ?? own.history
     return history !== own.history && position > forkOf(own, { history, upTo })
   }
 
-  move(partition: number, position: number, history = this.#deps.partitions.historyOf(partition)): void {
+  move(partition: number, position: number, history = this.#deps.replicator.historyOf(partition)): void {
     this.#positions[partition] = position
     this.#histories[partition] = history
     this.#unannounced.add(partition)
@@ -135,9 +135,9 @@ export class Cursors {
   }
 
   #announces(partition: number): boolean {
-    const { partitions, topology } = this.#deps
+    const { replicator, topology } = this.#deps
     // A partition that moves has no primary for a while. So the previous primary tells, until it follows the next one.
-    if (lastEpoch(partitions.historyOf(partition)).member !== topology.self) return false
+    if (lastEpoch(replicator.historyOf(partition)).member !== topology.self) return false
     // With an empty log, it may never follow. So it also stops when the next primary has told a position.
     return topology.isPrimaryOf(partition) || this.#handedOver.has(partition)
   }
@@ -169,11 +169,11 @@ export class Cursors {
   }
 
   heard(peer: PeerId, cursor: Cursor): void {
-    const { partitions, topology } = this.#deps
+    const { replicator, topology } = this.#deps
     const { partition, epoch: stamp, member, position, forgotten } = cursor
     const history = [{ stamp, member, apartFrom: 0, from: 0, lacksBelow: 0 }]
-    if (partitions.isTaken(partition)) {
-      const known = forkOf(partitions.logOf(partition), { history, upTo: position })
+    if (replicator.isTaken(partition)) {
+      const known = forkOf(replicator.logOf(partition), { history, upTo: position })
       if (known > this.positionOf(partition)) this.move(partition, known)
       if (forgotten.length > 0) this.noteForgotten(partition, forgotten)
       return
@@ -186,7 +186,7 @@ export class Cursors {
     }
     const hadForgotten = isPrimary && this.#forgotten.delete(partition)
     if (isPrimary) this.#handedOver.delete(partition)
-    if (hadForgotten || partitions.historyOf(partition).length > 0) this.#unsaved.add(partition)
+    if (hadForgotten || replicator.historyOf(partition).length > 0) this.#unsaved.add(partition)
     if (forgotten.length > 0) this.#addForgotten(partition, forgotten)
   }
 }

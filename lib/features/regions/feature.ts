@@ -14,7 +14,7 @@ export function regions(modules: Modules): Feature {
   if (region === '') return { calls }
   // It still answers other regions, and passes their changes on. They drop a contact that gives no sign of life.
   if (sources.size === 0)
-    return { calls, life: { joined: async () => void all.contacts.start(), stop: () => all.stop() } }
+    return { calls, lifecycle: { joined: async () => void all.contacts.start(), stop: () => all.stop() } }
   return {
     calls,
     changes: { refusal: namespace => all.refusal(namespace) },
@@ -24,6 +24,6 @@ export function regions(modules: Modules): Feature {
       ttlMsMax: (target, beganMs) => all.rowMsMax(target, beganMs)
     },
     changeFeed: all,
-    life: all
+    lifecycle: all
   }
 }

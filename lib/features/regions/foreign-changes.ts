@@ -32,8 +32,8 @@ export interface ForeignChangesDeps extends Pick<Context, 'catalog' | 'versions'
     'record' | 'stampOf' | 'positionOf' | 'isUnacknowledged' | 'tombstoneOver' | 'addRangeTombstone'
   >
   readonly softClears: Pick<Store, 'tombstoneOver'>
-  readonly primary: Pick<Primary, 'perform' | 'loads'>
-  readonly partitions: Pick<Replicator, 'mergeValues'>
+  readonly primary: Pick<Primary, 'perform' | 'loadCoordinator'>
+  readonly replicator: Pick<Replicator, 'mergeValues'>
   /**
    * The application has just started, and may still declare caches. Only then this member knows how to decide between two values.
    */
@@ -152,7 +152,7 @@ export class ForeignChanges {
     const keep = keepTermsOf(this.#deps.versions.declared(own.namespace), tags)
     const nowMs = this.#deps.meshClock.now()
     const expiry = expiryFrom(nowMs, freshUntilMs - nowMs, keep)
-    return this.#deps.partitions.mergeValues(own, { ...own, bytes, stamp, ...expiry })
+    return this.#deps.replicator.mergeValues(own, { ...own, bytes, stamp, ...expiry })
   }
 
   /** The value here is old. False if a later change of this region stays. */
@@ -169,7 +169,7 @@ export class ForeignChanges {
     const all = topology.versionsOf(namespace)
     // The values are gone already. But a load that runs may have read the old row.
     if (isLater && all.every(version => store.record(version, key)?.kind !== 'value'))
-      for (const version of all) primary.loads.changed(version, key)
+      for (const version of all) primary.loadCoordinator.changed(version, key)
     else {
       const isUnacknowledged =
         this.#isUnknownIn(region, own) || this.#isUnknownIn(region, store.record(namespace, ASIDE + key))

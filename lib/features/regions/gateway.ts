@@ -27,9 +27,9 @@ type Part = MessageOf<'regionChanges'>['parts'][number]
 
 export interface GatewayDeps extends AnswerDeps, Pick<Context, 'links' | 'timeoutMs'> {
   readonly store: Pick<Store, 'namesIn' | 'lastPosition'>
-  readonly partitions: Pick<Replicator, 'isCaughtUp' | 'confirm' | 'spreadTombstones'>
+  readonly replicator: Pick<Replicator, 'isCaughtUp' | 'confirm' | 'spreadTombstones'>
   readonly changes: ForeignChanges
-  readonly holders: Pick<ReadLeaseManager, 'unconfirmedOf' | 'afterConfirmed'>
+  readonly readLeases: Pick<ReadLeaseManager, 'unconfirmedOf' | 'afterConfirmed'>
   /** Whether this region has heard of all changes in the others, except for one of them. */
   readonly knowsAllBut: (region: string | undefined) => boolean
 }
@@ -39,13 +39,13 @@ export class Gateway {
 
   constructor(deps: GatewayDeps) {
     this.#deps = deps
-    const { self, server, client, links, topology, changes, partitions, timeoutMs } = deps
+    const { self, server, client, links, topology, changes, replicator, timeoutMs } = deps
     server.handle('regionChanges', (peer, { region, parts, tombstones, copied }, respond) => {
       const copiedThere = new Set(copied)
       for (const tombstone of tombstones) changes.clear(tombstone, copiedThere.has(tombstone.namespace))
       // A contact that has just started may know no data member yet, and so has told none.
       const isSpread =
-        tombstones.length === 0 || (topology.dataMembers().length > 0 && partitions.spreadTombstones(BACKUP_MS_MAX))
+        tombstones.length === 0 || (topology.dataMembers().length > 0 && replicator.spreadTombstones(BACKUP_MS_MAX))
       const mayPassOn = links.regionOf(peer) !== undefined
       // After `overloaded`, the other region sends the message again. It would not hear `notPrimary` (`cluster/rpc/links.ts`).
       void Promise.all([this.#take(region, parts, mayPassOn), isSpread]).then(([held, isTold]) =>
@@ -94,9 +94,9 @@ export class Gateway {
   }
 
   #change(region: string, parts: readonly Part[]): Promise<boolean[]> {
-    const { partitions } = this.#deps
+    const { replicator } = this.#deps
     return Promise.all(
-      parts.map(part => (partitions.isCaughtUp(part.partition) ? this.#changePart(region, part) : false))
+      parts.map(part => (replicator.isCaughtUp(part.partition) ? this.#changePart(region, part) : false))
     )
   }
 
@@ -120,7 +120,7 @@ export class Gateway {
   }
 
   #changePart(region: string, part: Part): Promise<boolean> {
-    const { store, partitions, changes: foreign, meshClock } = this.#deps
+    const { store, replicator, changes: foreign, meshClock } = this.#deps
     const { partition, changes } = part
     // The records keep the versions of the other region, so this clock must not go back.
     meshClock.stamp()
@@ -135,7 +135,7 @@ export class Gateway {
     foreign.accepted(partition, region)
     const write = { namespace: '', key: '', backups, backupAcks: 1, position: store.lastPosition(partition) }
     return new Promise(resolve =>
-      partitions.confirm(
+      replicator.confirm(
         partition,
         write,
         BACKUP_MS_MAX,
@@ -147,8 +147,8 @@ export class Gateway {
 
   /** `waitForBackups({ regions: true })` covers the near copies here, unless a holder is as late as a dead backup. */
   #afterHolders({ changes }: Part, onEnd: () => void): void {
-    const { holders } = this.#deps
-    const invalidations = changes.flatMap(({ namespace, key }) => holders.unconfirmedOf(namespace, key))
-    holders.afterConfirmed(invalidations, onEnd, { timeoutMs: BACKUP_MS_MAX, onTimeout: onEnd })
+    const { readLeases } = this.#deps
+    const invalidations = changes.flatMap(({ namespace, key }) => readLeases.unconfirmedOf(namespace, key))
+    readLeases.afterConfirmed(invalidations, onEnd, { timeoutMs: BACKUP_MS_MAX, onTimeout: onEnd })
   }
 }

@@ -84,7 +84,7 @@ export interface RegionFollowerDeps
     Store,
     'changesIn' | 'lastPosition' | 'rangeTombstonesSince' | 'namesIn' | 'stampOf' | 'isUnacknowledged'
   >
-  readonly partitions: CursorsDeps['partitions'] & Pick<Replicator, 'isCaughtUp'>
+  readonly replicator: CursorsDeps['replicator'] & Pick<Replicator, 'isCaughtUp'>
 }
 
 export class RegionFollower {
@@ -302,7 +302,7 @@ export class RegionFollower {
       if (partition >= PARTITIONS) continue
       if (sinceMs >= this.#sinceMs) this.cursors.heard(peer, cursor)
       else if (forgotten.length > 0) this.cursors.noteForgotten(partition, forgotten)
-      if (forgotten.length > 0 && this.#deps.partitions.isTaken(partition)) this.grown(partition)
+      if (forgotten.length > 0 && this.#deps.replicator.isTaken(partition)) this.grown(partition)
     }
   }
 
@@ -412,13 +412,13 @@ export class RegionFollower {
 
   /** One part of a partition is on its way at a time. So positions only rise. */
   #takeParts(): PartUnderWay[] {
-    const { partitions, stats } = this.#deps
+    const { replicator, stats } = this.#deps
     const parts: PartUnderWay[] = []
     let bytes = 0
     for (const partition of this.#grown) {
       if (parts.length === BATCH_PARTS_MAX || bytes > BATCH_BYTES_MAX) break
       this.#grown.delete(partition)
-      const next = partitions.isTaken(partition) ? this.#partOf(partition) : undefined
+      const next = replicator.isTaken(partition) ? this.#partOf(partition) : undefined
       if (next === undefined) continue
       this.#underWay.set(partition, next)
       parts.push(next)
@@ -430,11 +430,11 @@ export class RegionFollower {
 
   /** Undefined if the region needs to hear nothing of the partition. */
   #partOf(partition: number): PartUnderWay | undefined {
-    const { store, partitions, clock } = this.#deps
+    const { store, replicator, clock } = this.#deps
     const forgotten = this.cursors.forgottenIn(partition)
     // The region would drop the copies that are still on their way here. `look` tries again.
-    if (forgotten.length > 0 && !partitions.isCaughtUp(partition)) return undefined
-    const history = partitions.historyOf(partition)
+    if (forgotten.length > 0 && !replicator.isCaughtUp(partition)) return undefined
+    const history = replicator.historyOf(partition)
     const after = this.cursors.positionOf(partition)
     const query = { partition, rank: 0, after, below: 0, from: after, copy: IN_PLACE }
     const end = this.cursors.paged.get(partition)?.end ?? NO_END

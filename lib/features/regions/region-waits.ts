@@ -23,7 +23,7 @@ type Regions = MessageOf<'waitForRegions'>['regions']
 
 export interface RegionWaitsDeps extends Pick<Context, 'clock' | 'meshClock' | 'client' | 'server' | 'topology'> {
   readonly store: Pick<Store, 'lastPosition'>
-  readonly partitions: Pick<Replicator, 'syncing'>
+  readonly replicator: Pick<Replicator, 'syncing'>
   readonly followers: readonly RegionFollower[]
   /** The names of the other regions. A member without keys has no followers for them. */
   readonly others: readonly string[]
@@ -75,7 +75,7 @@ export class RegionWaits {
   }
 
   async #unconfirmed({ viewHash, untilMs, regions }: MessageOf<'waitForRegions'>): Promise<readonly string[]> {
-    const { clock, meshClock, topology, store, partitions } = this.#deps
+    const { clock, meshClock, topology, store, replicator } = this.#deps
     const followers = this.#deps.followers.filter(follower => {
       const asked = regions.find(({ region }) => region === follower.region)
       if (asked !== undefined) follower.servesSince(asked.sinceMs)
@@ -83,14 +83,14 @@ export class RegionWaits {
     })
     const endMs = clock.monotonic() + Math.min(untilMs - meshClock.now(), WAIT_MS_MAX)
     const isMoved = (): boolean => topology.viewHash() !== viewHash
-    await waitUntil(clock, endMs, () => partitions.syncing === 0 || isMoved())
+    await waitUntil(clock, endMs, () => replicator.syncing === 0 || isMoved())
     const atMs = clock.monotonic()
     const own = topology.table().partitionsOf(topology.self)
     const used = own.filter(partition => store.lastPosition(partition) > 0)
     const positions = new Map(used.map(partition => [partition, store.lastPosition(partition)]))
     const late = (): RegionFollower[] => followers.filter(follower => !follower.hasHeard(positions, atMs))
     await waitUntil(clock, endMs, () => isMoved() || late().length === 0)
-    return isMoved() || partitions.syncing > 0 ? [topology.self] : late().map(({ region }) => region)
+    return isMoved() || replicator.syncing > 0 ? [topology.self] : late().map(({ region }) => region)
   }
 }
 

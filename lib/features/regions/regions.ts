@@ -51,14 +51,14 @@ const NEW_CLEAR_MS_MAX = 60_000
 
 export interface RegionsDeps
   extends ContactsDeps,
-    Omit<GatewayDeps, 'store' | 'partitions' | 'changes' | 'knowsAllBut'>,
+    Omit<GatewayDeps, 'store' | 'replicator' | 'changes' | 'knowsAllBut'>,
     Context {
   /** The names of all other regions. A member without keys has no `sources` for them. */
   readonly others: readonly string[]
   readonly primary: Primary
   readonly store: Store
-  readonly partitions: Replicator
-  readonly clears: Pick<ClearHandler, 'softened'>
+  readonly replicator: Replicator
+  readonly clearHandler: Pick<ClearHandler, 'softened'>
 }
 
 export class Regions implements ChangeFeed, Lifecycle {
@@ -104,14 +104,14 @@ export class Regions implements ChangeFeed, Lifecycle {
   }
 
   #follow(): void {
-    const { store, partitions, links, clears } = this.#deps
+    const { store, replicator, links, clearHandler } = this.#deps
     const followers = this.#followers
     store.tombstoneAdded.on(tombstone => this.#cleared(tombstone))
-    clears.softened.on(tombstone => this.#softClears.add(tombstone, tombstone.atMs))
-    partitions.logGrown.on(record => {
+    clearHandler.softened.on(tombstone => this.#softClears.add(tombstone, tombstone.atMs))
+    replicator.logGrown.on(record => {
       for (const follower of followers) follower.grown(record.partition)
     })
-    partitions.lost.on(({ record }) => this.#lost(record))
+    replicator.lost.on(({ record }) => this.#lost(record))
     links.contactUp.on(() => this.#look())
     links.up.on(({ peer }) => this.#tellPositions([peer], true))
     links.listen(['regionPositions'], (peer, notice) => this.#followerOf(notice.region)?.heard(peer, notice))
@@ -126,7 +126,7 @@ export class Regions implements ChangeFeed, Lifecycle {
     const { namespace, key, stamp } = change
     const mode = modeOf(this.#deps, namespace) ?? change.regions
     if (mode === 'none' || sendsValues(mode) || key.startsWith(ASIDE)) return
-    if (store.stampOf(namespace, ASIDE + key) < stamp) primary.changes.keepAside(change)
+    if (store.stampOf(namespace, ASIDE + key) < stamp) primary.changeApplier.keepAside(change)
   }
 
   /** A soft clear reaches only data members, and no store spreads it. A newcomer may outlast them all. */

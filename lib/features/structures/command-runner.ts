@@ -13,7 +13,7 @@ import { LiveValues } from './live-values.ts'
 import { run, type Written } from './run.ts'
 
 export interface CommandRunnerDeps extends Pick<Context, 'compressor' | 'meshClock' | 'random'> {
-  readonly changes: ChangeApplier
+  readonly changeApplier: ChangeApplier
   readonly queue: Pick<CommandQueue, 'worked'>
 }
 
@@ -29,8 +29,8 @@ export class CommandRunner {
 
   apply(request: ChangeOf<'apply'>): Made {
     const { namespace, key, command, arguments: given, bytesMax } = request
-    const { compressor, meshClock, random, changes, queue } = this.#deps
-    const found = changes.valueAt(request)
+    const { compressor, meshClock, random, changeApplier, queue } = this.#deps
+    const found = changeApplier.valueAt(request)
     // Clients compare times, and know only whole milliseconds.
     const wallOf = (ms: number): number => Math.round(meshClock.wallOf(ms))
     const live = found && this.#liveValues.take(found)
@@ -45,14 +45,14 @@ export class CommandRunner {
       return only(replyFor('none', found?.stamp ?? 0))
     }
     if (change === 'delete') {
-      const tombstone = changes.delete(request)
+      const tombstone = changeApplier.delete(request)
       return { reply: replyFor('deleted', tombstone.stamp), record: tombstone }
     }
     const expiry = this.#expiryAfter(request, change, found)
     const bytes = request.compress ? compressed(compressor, change.bytes) : change.bytes
-    const excess = changes.excess(namespace, key, bytes, expiry)
+    const excess = changeApplier.excess(namespace, key, bytes, expiry)
     if (excess !== undefined) return only(excess)
-    const record = changes.put(request, 'value', bytes, expiry)
+    const record = changeApplier.put(request, 'value', bytes, expiry)
     this.#liveValues.keep(request, record.stamp, after, bytes)
     return { reply: replyFor('written', record.stamp), record }
   }

@@ -23,7 +23,7 @@ export function structures(modules: Modules): Feature {
     compressor,
     meshClock,
     random: random.fork('commands'),
-    changes: primary.changes,
+    changeApplier: primary.changeApplier,
     queue
   })
   const caller = { clock, meshClock, random: random.fork('transactions') }

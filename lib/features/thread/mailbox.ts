@@ -46,10 +46,10 @@ export class MailboxWriter {
   #isLastEntryOverflow = false
 
   /** The member must not have links yet. `notify` must cause a call of `MailboxReader.notified`. */
-  constructor({ self, links, outbox, holderRoutes }: Modules, { holder, memory }: Mailbox, notify: () => void) {
+  constructor({ self, links, outbox, holderRouter }: Modules, { holder, memory }: Mailbox, notify: () => void) {
     this.#ring = new SharedRing(memory)
     this.#notify = notify
-    holderRoutes.setLocalHolder({ holder, deliver: message => this.put(self, message) })
+    holderRouter.setLocalHolder({ holder, deliver: message => this.put(self, message) })
     links.up.on(({ peer }) => outbox.post(peer, 0, { type: 'confirmsFor', holder }))
     // This replaces the listener of the thread's own near cache. That has no copies, because the thread reads nothing.
     links.listen(['invalidate', 'fill'], (primary, message) => {

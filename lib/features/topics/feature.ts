@@ -21,7 +21,7 @@ export function topics(modules: Modules): Feature {
   let mayEnd = (): boolean => true
   return {
     calls: { topic: name => topicOf(modules, topics, name) },
-    life: {
+    lifecycle: {
       // Later messages do not count, because the application may go on publishing.
       resigning: () => {
         const hasSent = topics.watch()

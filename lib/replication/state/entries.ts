@@ -139,7 +139,7 @@ export interface PageOptions {
 
 /** Reads and changes the logs of this member. */
 export interface Log {
-  read(partition: number, lack: LogGap, options: PageOptions): EntryPage
+  read(partition: number, gap: LogGap, options: PageOptions): EntryPage
   /** Stores an entry as its primary has it. False if it does not fit. */
   follow(partition: number, entry: Entry): boolean
   /** Stores an entry of the log that a new primary begins with. False if it has to be merged instead. */

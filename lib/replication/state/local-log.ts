@@ -122,11 +122,11 @@ export class LocalLog implements LogLineage {
    * A page for a new primary. The last one has the digests of all records, if some were purged since its fork. Undefined if
    * this member has dropped the partition since it told its state.
    */
-  pageFor(lack: LogGap, from: number, bytesMax: number): LogPage | undefined {
+  pageFor(gap: LogGap, from: number, bytesMax: number): LogPage | undefined {
     if (this.isEmpty) return undefined
     const { log } = this.#deps
-    const page = log.read(this.#number, lack, { rank: 0, from, bytesMax })
-    const hasDigests = page.isComplete && this.purged.last.position > lack.after
+    const page = log.read(this.#number, gap, { rank: 0, from, bytesMax })
+    const hasDigests = page.isComplete && this.purged.last.position > gap.after
     return { ...page, purged: this.purged.last, digests: hasDigests ? log.digestsIn(this.#number, 0) : undefined }
   }
 

@@ -42,7 +42,7 @@ import { joined, purgedSince } from './purge-marks.ts'
 
 /** The parts of `Partition` that this file uses. An import of that class would be a cycle. */
 export interface NewPrimary extends Primary {
-  readonly followers: ProgressTracker<Primary>
+  readonly progressTracker: ProgressTracker<Primary>
   readonly isDoubted: boolean
   begin(lacked: number): number
   changed(record: Entry['record']): void
@@ -52,7 +52,7 @@ export interface NewPrimary extends Primary {
 
 export interface LogRecoveryDeps<P> {
   readonly log: Log
-  fetch(partition: P, peer: PeerId, lack: LogGap): void
+  fetch(partition: P, peer: PeerId, gap: LogGap): void
 }
 
 /** The purges are left out, because they may change during a merge. */
@@ -82,14 +82,14 @@ export class LogRecovery<P extends NewPrimary> {
   /** The last epoch before the own one. */
   #epochBefore = NO_EPOCH
   readonly #primary: P
-  readonly #own: LocalLog
-  readonly #followers: ProgressTracker<Primary>
+  readonly #localLog: LocalLog
+  readonly #progressTracker: ProgressTracker<Primary>
   readonly #deps: LogRecoveryDeps<P>
 
   constructor(primary: P, deps: LogRecoveryDeps<P>) {
     this.#primary = primary
-    this.#own = primary.log
-    this.#followers = primary.followers
+    this.#localLog = primary.log
+    this.#progressTracker = primary.progressTracker
     this.#deps = deps
   }
 
@@ -104,7 +104,7 @@ export class LogRecovery<P extends NewPrimary> {
 
   /** A member has told the state of its log, and changes it no more. */
   answered(id: PeerId, state: LogState): void {
-    const other = this.#followers.find(id)
+    const other = this.#progressTracker.find(id)
     if (other?.phase !== 'asked') return
     other.phase = 'heard'
     other.state = state
@@ -117,7 +117,7 @@ export class LogRecovery<P extends NewPrimary> {
 
   /** Entries that this member has fetched. */
   fetched(id: PeerId, { entries, isComplete, purged, digests }: LogPage): void {
-    const other = this.#followers.find(id)
+    const other = this.#progressTracker.find(id)
     if (other?.state !== undefined) other.state = { ...other.state, purged }
     if (other?.phase === 'copying') {
       other.copied = [...other.copied, ...entries]
@@ -131,17 +131,17 @@ export class LogRecovery<P extends NewPrimary> {
   // ── the log to begin with ──
 
   chooseIfHeard(): void {
-    if (this.#followers.all.every(({ phase }) => phase !== 'asked')) this.choose()
+    if (this.#progressTracker.all.every(({ phase }) => phase !== 'asked')) this.choose()
   }
 
   /** Begins without the members that are still silent. Their logs are merged when they answer. */
   choose(): void {
-    const { all } = this.#followers
+    const { all } = this.#progressTracker
     if (this.#primary.role !== 'taking' || all.some(({ phase }) => phase === 'copying')) return
     const heard = all.filter(({ phase, state }) => phase === 'heard' && state !== EMPTY_LOG)
     // At the start of a mesh this is so for thousands of partitions at once.
     if (heard.length === 0) return this.#begin(NO_LEFTOVER)
-    const own = this.#own.state()
+    const own = this.#localLog.state()
     const base = bestOf(own, heard)
     if (base === undefined) return this.#begin(NO_LEFTOVER)
     base.phase = 'copying'
@@ -153,16 +153,16 @@ export class LogRecovery<P extends NewPrimary> {
   #copied(other: ReplicaProgress, digests: readonly number[] | undefined): void {
     const { since, copied } = other
     const state = other.state as LogState
-    const before = this.#own.state()
+    const before = this.#localLog.state()
     // If this member has led since the last foreign epoch, it has dropped its outdated values without backups already. The
     // copied values lie behind the fork, so they stay, as in a merge.
     if (before.depth === 0 && !isBefore(lastEpoch(before.history), this.#lastForeign)) this.#lastForeign = NO_EPOCH
     const { log } = this.#deps
     const { number, epoch } = this.#primary
     // An unfinished copy knows the purges of its primary, but lacks records that the primary still has.
-    const purged = purgedSince(this.#own.purged.against(state), knownUpTo(state, before))
+    const purged = purgedSince(this.#localLog.purged.against(state), knownUpTo(state, before))
     const ownDigests = purged.position > 0 ? log.digestsIn(number, 0) : undefined
-    const entries = this.#own.adopt(state, since, copied)
+    const entries = this.#localLog.adopt(state, since, copied)
     other.copied = NONE
     other.phase = 'heard'
     // The purges of both logs count, as in a merge.
@@ -174,8 +174,8 @@ export class LogRecovery<P extends NewPrimary> {
   }
 
   #begin(leftover: Leftover): void {
-    const own = this.#own
-    const followers = this.#followers
+    const own = this.#localLog
+    const followers = this.#progressTracker
     const followed = hasFollowed(own, this.#lastForeign) ? this.#lastForeign : lastEpoch(reached(own))
     const hasMissedEpoch = isBefore(followed, this.#lastForeign)
     this.#epochBefore = hasMissedEpoch ? this.#lastForeign : followed
@@ -197,8 +197,8 @@ export class LogRecovery<P extends NewPrimary> {
 
   /** After a restart or a stall, a later epoch counts too. Its primary may have begun without any of this log. */
   #isAhead(state: LogState): boolean {
-    if (isAhead(state, this.#own)) return true
-    return this.#primary.isDoubted && isBefore(lastEpoch(this.#own.history), lastEpoch(state.history))
+    if (isAhead(state, this.#localLog)) return true
+    return this.#primary.isDoubted && isBefore(lastEpoch(this.#localLog.history), lastEpoch(state.history))
   }
 
   // ── the logs to merge ──
@@ -206,15 +206,15 @@ export class LogRecovery<P extends NewPrimary> {
   /** Fetches what the other log has and this one lacks. */
   #bringIn(other: ReplicaProgress): void {
     const state = other.state as LogState
-    if (state === EMPTY_LOG) return this.#followers.giveRole(other)
-    const own = this.#own
+    if (state === EMPTY_LOG) return this.#progressTracker.giveRole(other)
+    const own = this.#localLog
     other.since = forkOf(own, state)
     other.known = knownUpTo(own, state)
     const isLast = this.#isFromLastPrimary(state)
     const lacked = Math.max(lackedAtFork(own, state), isLast ? own.lacksBelow : 0)
     const below = (isLast ? changesFrom(other.id, state) : state.depth) < lacked ? lacked : 0
     if (Math.max(state.last, state.purged.position) <= other.known && below === 0)
-      return this.#followers.giveRole(other)
+      return this.#progressTracker.giveRole(other)
     other.phase = 'merging'
     this.#deps.fetch(this.#primary, other.id, { after: other.known, below })
   }
@@ -225,16 +225,16 @@ export class LogRecovery<P extends NewPrimary> {
 
   #merge({ known: since, state, beforeDrop }: ReplicaProgress, entries: readonly Entry[]): void {
     // A later purge may be one of these keys.
-    const held = beforeDrop?.purged === this.#own.purged.last ? beforeDrop.held : undefined
+    const held = beforeDrop?.purged === this.#localLog.purged.last ? beforeDrop.held : undefined
     // A later primary may have changed an older record without backups (replication.md P6).
     const isLast = this.#isFromLastPrimary(state as LogState)
     const current = isLast ? entries : entries.filter(({ position, record }) => position > since || record.backups > 0)
-    this.#mergeAll(current, { since, held, ...apart(this.#own, state as LogState) }, state)
+    this.#mergeAll(current, { since, held, ...apart(this.#localLog, state as LogState) }, state)
   }
 
   #mergeAll(entries: readonly Entry[], terms: Terms, from?: LogState): void {
     if (entries.length === 0) return
-    const { purged } = this.#own
+    const { purged } = this.#localLog
     const withPurges = {
       ...terms,
       // A record whose tag is dead may go only when the merge looks for it.
@@ -251,16 +251,16 @@ export class LogRecovery<P extends NewPrimary> {
   /** The other side has dropped records since the fork. They must not live on here. */
   #merged(other: ReplicaProgress, digests: readonly number[] | undefined): void {
     const state = other.state as LogState
-    if (this.#isFromLastPrimary(state)) this.#own.filledFrom(state.depth)
-    this.#own.raiseStamp(state.stamp)
+    if (this.#isFromLastPrimary(state)) this.#localLog.filledFrom(state.depth)
+    this.#localLog.raiseStamp(state.stamp)
     if (digests !== undefined) {
       const purged = purgedSince(state.purged, other.known)
       for (const evicted of this.#dropMissing(other, digests, purged)) this.#primary.evicted(evicted)
       // A third log may have records that this one lacks, and the other log is about to be cut.
       this.#primary.notePurged(purged, state)
     }
-    this.#followers.callReplicas()
-    this.#followers.giveRole(other)
+    this.#progressTracker.callReplicas()
+    this.#progressTracker.giveRole(other)
   }
 
   /** Drops the records that the other log should have, and may have lost. */

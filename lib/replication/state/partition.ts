@@ -53,8 +53,8 @@ export class Partition {
   /** The last own epoch. */
   epoch: NewEpoch = NO_NEW_EPOCH
   readonly log: LocalLog
-  readonly followers: ProgressTracker<Partition>
-  #otherLogs: LogRecovery<Partition> | undefined
+  readonly progressTracker: ProgressTracker<Partition>
+  #logRecovery: LogRecovery<Partition> | undefined
   #handedOver: Epoch | undefined
   readonly #deps: PartitionDeps
 
@@ -62,28 +62,30 @@ export class Partition {
     this.number = number
     this.#deps = deps
     this.log = new LocalLog(number, deps)
-    this.followers = new ProgressTracker<Partition>(this, deps)
+    this.progressTracker = new ProgressTracker<Partition>(this, deps)
   }
 
   /** Made on demand, because a member of a large mesh never takes most partitions. */
   get otherLogs(): LogRecovery<Partition> {
-    this.#otherLogs ??= new LogRecovery<Partition>(this, this.#deps)
-    return this.#otherLogs
+    this.#logRecovery ??= new LogRecovery<Partition>(this, this.#deps)
+    return this.#logRecovery
   }
 
   /** The epoch has begun, and the logs that were ahead then are merged. They have the last changes of the previous primary. */
   get isCaughtUp(): boolean {
-    return this.role === 'primary' && !this.followers.all.some(other => other.wasAhead && other.isMissing)
+    return this.role === 'primary' && !this.progressTracker.all.some(other => other.wasAhead && other.isMissing)
   }
 
   /** All members have told what they have, and it is here. */
   get isComplete(): boolean {
-    return this.role === 'primary' && !this.followers.all.some(other => other.isMissing)
+    return this.role === 'primary' && !this.progressTracker.all.some(other => other.isMissing)
   }
 
   /** This member was primary, and the next one may not have its entries yet. */
   get isUnacknowledged(): boolean {
-    return this.role === 'follower' && this.followers.has(1) && lastEpoch(this.log.history).member === this.#deps.self
+    return (
+      this.role === 'follower' && this.progressTracker.has(1) && lastEpoch(this.log.history).member === this.#deps.self
+    )
   }
 
   /** This process has led the log last, and no other primary has sent a part since. A log from the files does not count. */
@@ -110,7 +112,7 @@ export class Partition {
     this.epoch = epoch
     this.promised = epoch
     this.role = 'taking'
-    this.followers.reset(others)
+    this.progressTracker.reset(others)
     for (const id of others) this.#deps.ask(this, id)
     this.#deps.progressed(this)
     this.otherLogs.chooseIfHeard()
@@ -151,23 +153,23 @@ export class Partition {
     this.log.stopLeading()
     this.role = 'follower'
     this.isInSync = false
-    this.followers.reset(NONE)
+    this.progressTracker.reset(NONE)
     this.#deps.progressed(this)
   }
 
   /** Another member is first in rank now. After a split it is no follower, and may have later changes. */
   handOver(next: PeerId | undefined): void {
-    if (next !== undefined && this.isComplete && this.followers.isInSyncAt(next)) this.#handedOver = this.promised
+    if (next !== undefined && this.isComplete && this.progressTracker.isInSyncAt(next)) this.#handedOver = this.promised
     this.wasUnawaited = false
     this.resign()
   }
 
   /** Messages may have been lost. The member is asked again when it has a link. */
   linkLost(id: PeerId): void {
-    const other = this.followers.find(id)
+    const other = this.progressTracker.find(id)
     if (other === undefined) return
-    this.followers.forget(other)
-    this.followers.progressed()
+    this.progressTracker.forget(other)
+    this.progressTracker.progressed()
   }
 
   /**
@@ -181,13 +183,14 @@ export class Partition {
     placed: readonly PeerId[] = newcomers
   ): void {
     const removed: readonly ReplicaProgress[] =
-      departed.length === 0 ? NONE : this.followers.all.filter(({ id }) => departed.includes(id))
-    if (removed.length > 0) this.followers.remove(other => removed.includes(other))
-    for (const id of newcomers) this.followers.askAgain(id, placed.includes(id))
-    for (const other of this.followers.all) if (other.phase === 'asked') other.mayBeNewer ||= placed.includes(other.id)
+      departed.length === 0 ? NONE : this.progressTracker.all.filter(({ id }) => departed.includes(id))
+    if (removed.length > 0) this.progressTracker.remove(other => removed.includes(other))
+    for (const id of newcomers) this.progressTracker.askAgain(id, placed.includes(id))
+    for (const other of this.progressTracker.all)
+      if (other.phase === 'asked') other.mayBeNewer ||= placed.includes(other.id)
     if (this.role === 'taking') this.otherLogs.chooseIfHeard()
-    const isUnchanged = removed.length + this.followers.all.length === 0 && !this.followers.has(0)
-    if (this.role === 'primary' && !isUnchanged) this.followers.ranksChanged()
+    const isUnchanged = removed.length + this.progressTracker.all.length === 0 && !this.progressTracker.has(0)
+    if (this.role === 'primary' && !isUnchanged) this.progressTracker.ranksChanged()
   }
 
   // ── changes ──
@@ -195,21 +198,21 @@ export class Partition {
   /** A record of this primary has changed. */
   changed({ backups, stamp }: Pick<Entry['record'], 'backups' | 'stamp'>): void {
     this.log.raiseStamp(stamp)
-    this.followers.changed(backups)
+    this.progressTracker.changed(backups)
   }
 
   /** A record of this primary or of its unread log was evicted. */
   evicted(record: LostRecord): void {
     this.log.notePurged(purgeMarkOf(record))
-    const positions = this.followers.all.map(({ sent }) => sent)
+    const positions = this.progressTracker.all.map(({ sent }) => sent)
     this.log.purged.list(record, positions)
-    this.followers.tellAll()
+    this.progressTracker.tellAll()
   }
 
   /** Records of this primary were purged without a tombstone. `from`: the merged log that has purged them. */
   notePurged(purged: PurgeMark, from?: LogState): void {
     this.log.notePurged(purged, from)
-    this.followers.tellAll()
+    this.progressTracker.tellAll()
   }
 
   /** A range tombstone has removed a record. The other side of a split may still have it when the tombstone has expired. */
@@ -227,7 +230,7 @@ export class Partition {
     // A follower that still catches up cannot tell which of the later records were purged.
     if (this.role !== 'follower' || position <= this.log.upTo) this.log.purged.ended(position, purge)
     else this.log.purged.purgedAhead(position, purge)
-    this.followers.notePurge(position, purge.backups)
+    this.progressTracker.notePurge(position, purge.backups)
   }
 
   // ── following ──

@@ -30,7 +30,7 @@ import type { LocalLog } from './local-log.ts'
 /** More than any record has. */
 const RANKS_MAX = 16
 const NONE: readonly never[] = []
-const NO_LACK: LogGap = { after: 0, below: 0 }
+const NO_GAP: LogGap = { after: 0, below: 0 }
 
 /** A member, and the rank that it has in a partition. */
 export interface Ranked {
@@ -79,7 +79,7 @@ export class ReplicaProgress {
   since = 0
   known = 0
   rank = -1
-  lack = NO_LACK
+  lack = NO_GAP
   /** The entries of the log with which this primary begins, until all of them are here. */
   copied: readonly Entry[] = NONE
   /** Until its log is merged: the records and the purges with which this primary began, if it has dropped some records. */

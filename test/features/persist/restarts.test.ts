@@ -1418,12 +1418,12 @@ it.each(['write', 'delete'])('orphaned files undo no %s in a cache beside a repl
 it('a backup takes no change while it reads its files, and gets it afterwards', async () => {
   const t = await onDisks(2, 9720)
   const key = keyOf(t, 0)
-  const { partitions, store } = (mesh(t, 1) as LocalMember).modules
-  partitions.requests.hold()
+  const { replicator, store } = (mesh(t, 1) as LocalMember).modules
+  replicator.replicaHandler.hold()
   await t.until(products(t, 0).set(key, 'new'))
   await t.run('1s')
   expect(store.size).toBe(0)
-  partitions.requests.release()
+  replicator.replicaHandler.release()
   await t.run('1s')
   expect(store.size).toBe(1)
 })

@@ -204,7 +204,7 @@ it('the popular keys outlast a rolling deploy, although nobody reads during it',
 it('keys that nobody reads leave the table of holders, however often they are refilled', async () => {
   const { t } = await withPopularKeys({ seed: 12_430, options: { tombstoneTtl: '20s' } })
   const tableBytes = (): number =>
-    times(3, index => (mesh(t, index) as LocalMember).modules.holders.bytes).reduce((sum, bytes) => sum + bytes)
+    times(3, index => (mesh(t, index) as LocalMember).modules.readLeases.bytes).reduce((sum, bytes) => sum + bytes)
   for (const index of [0, 1]) {
     await t.until(mesh(t, index).leave())
     t.restart(index)

@@ -114,9 +114,9 @@ it.each(times(8, i => i))('the mesh goes on if its last member leaves during a g
 it('a member waits for the answer to its goodbye after a handover that has outlasted the default deadline', async () => {
   const t = await withProducts(2, 6, { backups: 0 })
   await t.until(products(t, 0).setMany(KEYS.map(key => [key, key])))
-  const { partitions, membership } = (mesh(t, 0) as LocalMember).modules
-  const handOver = partitions.handOver.bind(partitions)
-  vi.spyOn(partitions, 'handOver').mockImplementation((...given) => t.sleep('6s').then(() => handOver(...given)))
+  const { replicator, membership } = (mesh(t, 0) as LocalMember).modules
+  const handOver = replicator.handOver.bind(replicator)
+  vi.spyOn(replicator, 'handOver').mockImplementation((...given) => t.sleep('6s').then(() => handOver(...given)))
   const stop = vi.spyOn(membership, 'stop')
   const stopsAtGoodbye: number[] = []
   mesh(t, 1).on('leave', () => stopsAtGoodbye.push(stop.mock.calls.length))

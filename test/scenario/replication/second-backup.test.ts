@@ -260,9 +260,9 @@ it.each([
   await t.until(cache('one').invalidateTag('sale'))
   await t.run('3s')
   if (hasClearedAhead) {
-    const { store, partitions } = t.partsOf(second)
+    const { store, replicator } = t.partsOf(second)
     const { namespace, key } = store.namesIn(0, 2)[0]!
-    partitions.removals.cleared(0, store.positionOf(namespace, key), store.record(namespace, key)!, false)
+    replicator.purgeTracker.cleared(0, store.positionOf(namespace, key), store.record(namespace, key)!, false)
   }
   // The loner takes its partition back, and reaches only the second backup at first.
   t.heal()

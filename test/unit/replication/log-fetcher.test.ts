@@ -20,7 +20,7 @@ function start(begin: () => void) {
       onEnd(new CallFailed('overloaded', false))
     }
   })
-  const inquiries = new LogFetcher(
+  const logFetcher = new LogFetcher(
     fake<LogFetcherDeps>({
       ...{ clock, client, timeoutMs: 500, stats: new Stats(), pace: new RateLimiter(clock, 1e9) },
       hasCallers: () => false
@@ -28,27 +28,27 @@ function start(begin: () => void) {
   )
   const partitions = Array.from({ length: MANY }, (_, number) => {
     const other = fake<ReplicaProgress>({ phase: 'merging' })
-    const followers = fake<Partition['followers']>({ find: () => other })
-    return fake<Partition>({ number, promised: { stamp: 1, member: 'self' }, followers })
+    const progressTracker = fake<Partition['progressTracker']>({ find: () => other })
+    return fake<Partition>({ number, promised: { stamp: 1, member: 'self' }, progressTracker })
   })
-  for (const partition of partitions) inquiries.fetch(partition, 'peer', LACK)
-  return { clock, inquiries, partitions }
+  for (const partition of partitions) logFetcher.fetch(partition, 'peer', LACK)
+  return { clock, logFetcher, partitions }
 }
 
 test('a new epoch makes thousands of fetches void', () => {
   let requests = 0
-  const { clock, inquiries, partitions } = start(() => requests++)
+  const { clock, logFetcher, partitions } = start(() => requests++)
   for (const partition of partitions) Object.assign(partition, { promised: { stamp: 2, member: 'other' } })
   clock.endTurn()
-  expect([requests, inquiries.pending]).toEqual([0, 0])
+  expect([requests, logFetcher.pending]).toEqual([0, 0])
 })
 
 test('a busy member refuses a few fetches, and gets them again', () => {
   let requests = 0
-  const { clock, inquiries } = start(() => requests++)
+  const { clock, logFetcher } = start(() => requests++)
   clock.endTurn()
-  expect([requests, inquiries.pending]).toEqual([8, MANY])
+  expect([requests, logFetcher.pending]).toEqual([8, MANY])
   clock.pass(20)
   clock.endTurn()
-  expect([requests, inquiries.pending]).toEqual([16, MANY])
+  expect([requests, logFetcher.pending]).toEqual([16, MANY])
 })

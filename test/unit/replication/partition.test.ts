@@ -34,16 +34,19 @@ test('a backup is complete, even if the last records expire before they are sent
   const partition = primary(log)
   for (const key of ['k1', 'k2']) partition.changed(log.put(log.recordOf(key, ['w']), []))
 
-  const first = partition.followers.partFor('b', 1) as Part
+  const first = partition.progressTracker.partFor('b', 1) as Part
   expect([first.entries.map(({ record }) => record.key), first.isComplete]).toEqual([['k1'], false])
   log.records.delete('k2')
-  partition.followers.received('b', first, 'held')
-  expect(partition.followers.isInSyncAt('b')).toBe(false)
+  partition.progressTracker.received('b', first, 'held')
+  expect(partition.progressTracker.isInSyncAt('b')).toBe(false)
 
-  const last = partition.followers.partFor('b', 1) as Part
+  const last = partition.progressTracker.partFor('b', 1) as Part
   expect([last.entries, last.isComplete]).toEqual([[], true])
-  partition.followers.received('b', last, 'held')
-  expect([partition.followers.isInSyncAt('b'), partition.followers.partFor('b', 1)]).toEqual([true, undefined])
+  partition.progressTracker.received('b', last, 'held')
+  expect([partition.progressTracker.isInSyncAt('b'), partition.progressTracker.partFor('b', 1)]).toEqual([
+    true,
+    undefined
+  ])
 })
 
 test('a new table gives the stream of a backup work only if the backup lacks something', () => {
@@ -55,7 +58,7 @@ test('a new table gives the stream of a backup work only if the backup lacks som
   partition.othersChanged([])
   expect(follow).toHaveBeenCalledOnce()
 
-  partition.followers.received('b', partition.followers.partFor('b', 9) as Part, 'held')
+  partition.progressTracker.received('b', partition.progressTracker.partFor('b', 9) as Part, 'held')
   partition.othersChanged([])
   expect(follow).toHaveBeenCalledOnce()
 })
@@ -65,9 +68,9 @@ test('a backup gets the ids of the writes behind its last complete part only', (
   const partition = primary(log)
   const read = vi.spyOn(log, 'read')
   for (const key of ['k1', 'k2']) partition.changed(log.put(log.recordOf(key, ['w']), []))
-  for (let parts = 0; parts < 2; parts++) partition.followers.partFor('b', 1)
+  for (let parts = 0; parts < 2; parts++) partition.progressTracker.partFor('b', 1)
   partition.changed(log.put(log.recordOf('k3', ['w']), []))
-  partition.followers.partFor('b', 1)
+  partition.progressTracker.partFor('b', 1)
   expect(read.mock.calls.map(([, { after }]) => after)).toEqual([0, 0, 2])
 })
 
@@ -101,7 +104,7 @@ test.each([
   const entries = [{ position: 2, record: older, writes: [] }]
   partition.otherLogs.fetched('b', { entries, isComplete: true, purged: NOTHING_PURGED, digests: undefined })
   expect(log.records.get('k')?.record).toBe(newer)
-  expect(partition.followers.partFor('b', 9)?.entries.map(({ record }) => record)).toEqual([newer])
+  expect(partition.progressTracker.partFor('b', 9)?.entries.map(({ record }) => record)).toEqual([newer])
 })
 
 test('a primary keeps the later value without backups of the log that it begins with, if it has led last', () => {
@@ -128,19 +131,19 @@ test.each([
   const log = emptyLog()
   const partition = primary(log)
   partition.changed(log.put(log.recordOf('k', ['w']), []))
-  partition.followers.received('b', partition.followers.partFor('b', 9) as Part, 'held')
+  partition.progressTracker.received('b', partition.progressTracker.partFor('b', 9) as Part, 'held')
   log.records.delete('k')
   partition.cleared(1, { backups: 1, namespace: '', stamp: 1 }, isLate)
-  expect(partition.followers.partFor('b', 9)).toMatchObject({ digests })
+  expect(partition.progressTracker.partFor('b', 9)).toMatchObject({ digests })
 })
 
 test('a member without a rank is released if its empty log still knows of purges', () => {
   const partition = primary(emptyLog())
-  partition.followers.heldBy('c')
+  partition.progressTracker.heldBy('c')
   const purged = { ...NOTHING_PURGED, position: 1, stamp: 1 }
   partition.otherLogs.answered('c', { ...EMPTY_LOG, history: partition.log.history, upTo: 1, purged })
   partition.otherLogs.fetched('c', { entries: [], isComplete: true, purged, digests: undefined })
-  expect(isRelease(partition.followers.partFor('c', 9) ?? { start: undefined })).toBe(true)
+  expect(isRelease(partition.progressTracker.partFor('c', 9) ?? { start: undefined })).toBe(true)
 })
 
 test('a backup that has given its copy up gets no more parts', () => {
@@ -148,15 +151,15 @@ test('a backup that has given its copy up gets no more parts', () => {
   const partition = primary(log)
   const write = (key: string): Part | undefined => {
     partition.changed(log.put(log.recordOf(key, ['w']), []))
-    const part = partition.followers.partFor('b', 9)
-    if (part !== undefined) partition.followers.received('b', part, backup.followed(part))
+    const part = partition.progressTracker.partFor('b', 9)
+    if (part !== undefined) partition.progressTracker.received('b', part, backup.followed(part))
     return part
   }
   backup.resign()
   write('k1')
   backup.dropped()
   write('k2')
-  expect([partition.followers.heldOf('b'), write('k3')]).toEqual(['full', undefined])
+  expect([partition.progressTracker.heldOf('b'), write('k3')]).toEqual(['full', undefined])
 })
 
 test('files that end without a partition leave no purge that would remove the records of others', () => {
@@ -218,7 +221,7 @@ test('a half copy that takes over goes on behind the purges of its primary, so t
   const part = { partition: 0, epoch, start, digests: undefined, evicted: [], entries, position: 1, stamp: 1 }
   partition.followed({ ...part, isComplete: false, purged: { ...NOTHING_PURGED, position: 50, stamp: 2 } })
   partition.take({ ...EPOCH, stamp: 9 }, [])
-  expect(partition.followers.partFor('b', 9)).toMatchObject({ position: 50, purged: { position: 50 } })
+  expect(partition.progressTracker.partFor('b', 9)).toMatchObject({ position: 50, purged: { position: 50 } })
 })
 
 test('a backup gets digests if the primary begins with a log that has purged a record behind its end', () => {
@@ -230,7 +233,7 @@ test('a backup gets digests if the primary begins with a log that has purged a r
   partition.otherLogs.answered('c', { ...EMPTY_LOG, history, upTo: 2, last: 1, purged })
   const entries = [{ position: 1, record: emptyLog().recordOf('kept', ['w']), writes: [] }]
   partition.otherLogs.fetched('c', { entries, isComplete: true, purged, digests: undefined })
-  expect(partition.followers.partFor('b', 9)?.digests).toHaveLength(1)
+  expect(partition.progressTracker.partFor('b', 9)?.digests).toHaveLength(1)
 })
 
 test('a backup that still catches up counts an expired record only when a complete part has reached it', () => {

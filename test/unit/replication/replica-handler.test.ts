@@ -5,14 +5,14 @@ type Ask = (peer: string, request: object, respond: () => void) => () => void
 
 it('answers one held question in each turn, and none that was withdrawn', () => {
   const [handlers, turns, answered] = [new Map<string, Ask>(), [] as (() => void)[], [] as string[]]
-  const requests = new ReplicaHandler({
+  const replicaHandler = new ReplicaHandler({
     server: { handle: (type: string, ask: Ask) => handlers.set(type, ask), answer: () => {} },
     clock: { defer: (turn: () => void) => turns.push(turn) },
     topology: { viewHash: () => 1, processesHash: () => 1 }
   } as unknown as ReplicaHandlerDeps)
-  requests.hold()
+  replicaHandler.hold()
   const [, withdraw] = ['a', 'b', 'c'].map(peer => handlers.get('ask')?.(peer, {}, () => answered.push(peer)))
-  requests.release()
+  replicaHandler.release()
   expect(answered).toEqual(['a'])
   withdraw?.()
   for (const turn of turns) turn()

@@ -40,7 +40,7 @@ async function readFive(end: Reply | CallFailed, loader?: ManyRequest['loader'])
       isHealthy: () => true,
       nameOf: id => id
     }),
-    ...{ reads: fake(), near: fake(), monotonicReads: fake({ seen: () => {} }) },
+    ...{ readCoalescer: fake(), near: fake(), monotonicReads: fake({ seen: () => {} }) },
     // Too short for a pause after `overloaded`.
     timeoutMs: 50
   })
@@ -54,7 +54,7 @@ async function readFive(end: Reply | CallFailed, loader?: ManyRequest['loader'])
       budget: new ValueBudget()
     },
     ...{ loader, keepsNear: true },
-    cacheReads: fake({
+    nearFirstReader: fake({
       nearEntry: () => undefined,
       asking: () => false,
       read: async ({ key }) => void alone.push(Number(key))

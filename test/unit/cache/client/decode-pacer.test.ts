@@ -58,13 +58,13 @@ it.each([
 
 it('keeps up with callers that need 100 ms in each turn', async () => {
   let workedMs = 0
-  const handout = new DecodePacer({ monotonic: () => workedMs, defer: fn => void setImmediate(fn) } as Clock)
+  const decodePacer = new DecodePacer({ monotonic: () => workedMs, defer: fn => void setImmediate(fn) } as Clock)
   for (let turn = 0; turn < 100; turn++) {
     const answer = { bytes: new Uint8Array(20_000) } as Answer
-    for (let caller = 0; caller < 100; caller++) handout.give(answer, { resolve: () => workedMs++ })
+    for (let caller = 0; caller < 100; caller++) decodePacer.give(answer, { resolve: () => workedMs++ })
     await nextTurn()
   }
-  expect(handout.waitingCallers).toBe(0)
+  expect(decodePacer.waitingCallers).toBe(0)
 })
 
 /** Each caller needs 100 ms for its copy. Returns when the first one has it. */

@@ -17,7 +17,7 @@ interface Sent {
 }
 
 let clock: ManualClock
-let requests: WriteBatcher
+let batcher: WriteBatcher
 let sent: Sent[]
 
 beforeEach(() => {
@@ -28,14 +28,14 @@ beforeEach(() => {
     sent.push({ peer, keys: changes.map(({ change }) => change.key), timeoutMs, part: onPart, end })
   }
   const deps = { clock, client: { begin, requesting: new Signal() }, timeoutMs: 2_000, tracing: noTracing }
-  requests = new WriteBatcher(deps as unknown as WriteBatcherDeps, new WriteLimiter(clock))
+  batcher = new WriteBatcher(deps as unknown as WriteBatcherDeps, new WriteLimiter(clock))
 })
 
 /** Returns the results until now; a later one is added. */
 function send(key: string, { peer = 'a', valueBytes = 10, endMs = 6_000 } = {}): ChangeEnd[] {
   const results: ChangeEnd[] = []
   const change = { change: { type: 'write', key, bytes: new Uint8Array(valueBytes) } } as unknown as SignedChange
-  requests.send(peer, change, { endMs, claim: undefined }, result => results.push(result))
+  batcher.send(peer, change, { endMs, claim: undefined }, result => results.push(result))
   return results
 }
 

@@ -8,21 +8,21 @@ const SMALL = 100
 const LARGE = 8 * 1024 ** 2
 
 const context = new AsyncLocalStorage<string>()
-let windows: WriteLimiter
+let limiter: WriteLimiter
 let begun: string[]
 let refused: string[]
 
 beforeEach(() => {
-  windows = new WriteLimiter(new ManualClock())
+  limiter = new WriteLimiter(new ManualClock())
   begun = []
   refused = []
 })
 
 function write(key: string, bytes: number, primary = 'a'): Claim {
   const name = { namespace: 'n', key }
-  const claim = windows.claim(name, primary, bytes) as Claim
-  if (windows.take(claim)) begun.push(key)
-  else windows.wait(name, claim, 1_000, hasCapacity => (hasCapacity ? begun : refused).push(context.getStore() ?? key))
+  const claim = limiter.claim(name, primary, bytes) as Claim
+  if (limiter.take(claim)) begun.push(key)
+  else limiter.wait(name, claim, 1_000, hasCapacity => (hasCapacity ? begun : refused).push(context.getStore() ?? key))
   return claim
 }
 
@@ -31,7 +31,7 @@ const fill = (primary = 'a') => [write('a', LARGE, primary), write('b', LARGE, p
 it('a new write does not pass one that has just got capacity', async () => {
   const open = fill()
   write('c', LARGE)
-  for (const claim of open) windows.ended(claim)
+  for (const claim of open) limiter.ended(claim)
   write('d', LARGE)
   await Promise.resolve()
   expect(begun).toEqual([...'abcd'])
@@ -58,7 +58,7 @@ it.each([
   const first = write('first', bytes)
   for (let i = 1; i < count; i++) write('early', bytes)
   write('too many', bytes)
-  windows.ended(first)
+  limiter.ended(first)
   write('late', bytes)
   expect(refused).toEqual(['too many'])
 })
@@ -66,7 +66,7 @@ it.each([
 it('a write begins in the context of its caller, so that its trace goes on', async () => {
   const [first] = fill()
   context.run('caller', () => write('c', LARGE))
-  windows.ended(first)
+  limiter.ended(first)
   await Promise.resolve()
   expect(begun.at(-1)).toBe('caller')
 })

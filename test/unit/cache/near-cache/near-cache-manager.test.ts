@@ -41,7 +41,7 @@ beforeEach(() => {
     links: fake({ listen: () => {}, down: new Signal() }),
     outbox: fake({ post: () => undefined }),
     store: fake({ tombstoneAdded, tombstoneOver }),
-    broadcasts: { listen: () => () => {} }
+    broadcaster: { listen: () => () => {} }
   })
   declared.emit(definition)
   clock.pass(1)

@@ -31,9 +31,9 @@ beforeEach(() => {
       }
     }),
     links: fake({ listen: () => {} }),
-    partitions: fake(),
-    holders: fake(),
-    hotKeys: { count: () => {} }
+    replicator: fake(),
+    readLeases: fake(),
+    hotKeyTracker: { count: () => {} }
   })
 })
 

@@ -21,7 +21,7 @@ beforeEach(() => {
   new ScanHandler({
     ...{ server, store, stats: new Stats() },
     meshClock: fake({ now: () => 5 }),
-    partitions: { isSyncing: partition => partition === syncing, whenReady: () => false },
+    replicator: { isSyncing: partition => partition === syncing, whenReady: () => false },
     topology: fakeTopology({ isPrimaryOf: at => isPrimaryOf(at), viewHash: () => 7 })
   })
 })

@@ -45,10 +45,10 @@ beforeEach(() => {
       }
     }),
     versions: fake({ isPersisted: () => false }),
-    holders: fake({ unconfirmedOf: () => [] }),
+    readLeases: fake({ unconfirmedOf: () => [] }),
     dedupTable: new DedupTable(),
     store: new Store({ bytesMax: 1e6, stats, random: seededRandom(1) }),
-    partitions: fake({
+    replicator: fake({
       isSyncing: () => endWait !== undefined,
       whenReady: (_partition, _until, _timeoutMs, onEnd) => {
         endWait = onEnd

@@ -5,10 +5,10 @@ import { RefusalTracker, TIED_ROUNDS_MAX } from '../../../../lib/cluster/discove
 function countsOf(
   rounds: readonly (readonly [refusedBy: number, members: number, hasLookedLong?: boolean])[]
 ): number[] {
-  const refusals = new RefusalTracker()
+  const refusalTracker = new RefusalTracker()
   return rounds.map(([refusedBy, members, hasLookedLong = true]) => {
-    refusals.roundOver(refusedBy, members, hasLookedLong)
-    return refusals.count
+    refusalTracker.roundOver(refusedBy, members, hasLookedLong)
+    return refusalTracker.count
   })
 }
 
