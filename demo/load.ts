@@ -33,7 +33,8 @@ export class Visitors {
 
   /** Returns a function that tells how the visits went since this call. */
   watch(): () => string {
-    const [views, failed] = [this.#views, this.#failed]
+    const views = this.#views
+    const failed = this.#failed
     return () => {
       const failures = this.#failed - failed
       const reason = failures === 0 ? '' : ` (the last one: ${(this.#lastFailure as Error).message})`

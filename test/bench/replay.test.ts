@@ -23,10 +23,8 @@ describe('a trace', () => {
 
   it('has separate keys in each cache, and the first read of a key decides its size and load time', async () => {
     const trace = await readTrace(fileWith('cache,loadMs,key,bytes\nusers,0.5,7,30\norders,,7,\nusers,9,7,99'), 10)
-    const [user, order] = [
-      { key: '7', cache: 0, bytes: 30, loadMs: 0.5 },
-      { key: '7', cache: 1, bytes: 1_000, loadMs: 2 }
-    ]
+    const user = { key: '7', cache: 0, bytes: 30, loadMs: 0.5 }
+    const order = { key: '7', cache: 1, bytes: 1_000, loadMs: 2 }
     expect(trace.reads).toEqual([user, order, user])
     expect(itemsOf(trace)).toEqual([user, order])
   })

@@ -28,9 +28,11 @@ const seed = numberOption('seed', options.seed, { min: 0, max: Number.MAX_SAFE_I
 /** Prints the line of an event, and returns the number of reads that were harmed. */
 async function measure(mesh: LargeMesh, size: number, event: EventName): Promise<number> {
   await mesh.approach(event)
-  const [before, processorBefore] = [mesh.work, process.cpuUsage()]
+  const before = mesh.work
+  const processorBefore = process.cpuUsage()
   await mesh.play(event)
-  const [after, { user, system }] = [mesh.work, process.cpuUsage(processorBefore)]
+  const after = mesh.work
+  const { user, system } = process.cpuUsage(processorBefore)
   const { failedReads, originCalls } = await mesh.harm()
   const sums = [after.frames - before.frames, (after.bytes - before.bytes) / 1_000, after.tables - before.tables]
   const ofEach = [...sums, (user + system) / 1_000].map(sum => sum / size)

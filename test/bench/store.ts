@@ -31,7 +31,8 @@ function inTurn(keys: number): Trace {
 
 /** After each run of popular keys, half as many keys are read that nobody reads again. */
 function withScans(popular: Trace): Trace {
-  let [asked, scanned] = [0, 0]
+  let asked = 0
+  let scanned = 0
   return () => (asked++ % (3 * CACHED) < 2 * CACHED ? popular() : KEYS + scanned++)
 }
 

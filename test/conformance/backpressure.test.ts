@@ -62,7 +62,8 @@ describe('a member whose peer does not read', () => {
     ['bulk', MIB]
   ] as const)
     test(`refuses frames of ${frameBytes} bytes on ${lane} beyond the budget, and loses none`, async () => {
-      const [a, b] = [await member(), await member()]
+      const a = await member()
+      const b = await member()
       const proxy = await freezingProxy(b.address)
       cleanups.push(proxy.end)
       const peer = await a.transport.connect(proxy.address)

@@ -14,7 +14,8 @@ clockSuite('simulated', () => {
 
 test('the node clock counts the CPU time of a loop', () => {
   const clock = nodeClock()
-  const [startMs, startCpuMs] = [clock.monotonic(), clock.cpuMs()]
+  const startMs = clock.monotonic()
+  const startCpuMs = clock.cpuMs()
   // The loop ends only if the time rises.
   while (clock.cpuMs() < startCpuMs + 5);
   expect(clock.monotonic()).toBeGreaterThan(startMs)

@@ -6,7 +6,8 @@ import { noLog } from '../../lib/base/ports/runtime.ts'
 export async function startMeetAndStop(): Promise<void> {
   const keys = await meshKeys('exit', [])
   const make = () => libp2pAdapters({ keys, listen: '127.0.0.1:0', log: noLog })
-  const [a, b] = [await make(), await make()]
+  const a = await make()
+  const b = await make()
   const noEvents = { onUp: () => {}, onDown: () => {}, onFrame: () => {}, onDrain: () => {} }
   const [address] = await a.transport.start(noEvents)
   await b.transport.start(noEvents)

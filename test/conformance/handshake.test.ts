@@ -69,7 +69,8 @@ const textFrom = (socket: Socket) => new Promise<string>(resolve => socket.once(
 
 describe('the handshake', () => {
   test('tells both ends who the other one is, and then carries their bytes', async () => {
-    const [a, b] = [await side(), await side()]
+    const a = await side()
+    const b = await side()
     const { address, outcomes } = await listenAs(b)
     const dialer = await dial(address, a)
     dialer.socket.write('to the listener')
@@ -105,7 +106,9 @@ describe('the handshake', () => {
   })
 
   test('is refused if a member in between passes on the proofs of two others', async () => {
-    const [a, between, b] = [await side(), await side(), await side()]
+    const a = await side()
+    const between = await side()
+    const b = await side()
     const { address, outcomes } = await listenAs(b)
     // This member has the secret. So it can terminate both connections, and send the proof of one through the other.
     const [key] = between.keys as [MeshKey]
@@ -122,7 +125,7 @@ describe('the handshake', () => {
   })
 
   test('is refused if the peer sends a proof back to its maker', async () => {
-    const [{ keys, privateKey }] = [await side()]
+    const { keys, privateKey } = await side()
     const address = await listen(async raw => {
       const mirror = await tlsListener(raw, keys[0] as MeshKey)
       mirror.pipe(mirror)

@@ -102,7 +102,8 @@ test.each([
 
 describe('links', () => {
   test('a peer that connects again replaces its old link, even if that looks alive', async () => {
-    const [a, b] = [await member(), await member()]
+    const a = await member()
+    const b = await member()
     const proxy = await proxyTo(a.address)
     await b.transport.connect(proxy.address)
     await settle(() => a.events.history.length === 1, 'up')
@@ -118,7 +119,8 @@ describe('links', () => {
   })
 
   test('the bytes of a large frame are reported before it is whole', async () => {
-    const [a, b] = [await member(), await member()]
+    const a = await member()
+    const b = await member()
     await b.transport.connect(a.address)
     b.transport.send(a.transport.self, 'bulk', new Uint8Array(1_000_000))
     await settle(() => a.events.frames === 1, 'the frame')
@@ -127,7 +129,8 @@ describe('links', () => {
   })
 
   test('a dial with the option anew does not wait for an earlier dial that hangs', async () => {
-    const [a, b] = [await member(), await member()]
+    const a = await member()
+    const b = await member()
     const proxy = await proxyTo(a.address)
     proxy.freeze()
     const hanging = b.transport.connect(proxy.address).catch((error: Error) => error.message)
@@ -144,7 +147,8 @@ describe('links', () => {
   })
 
   test('a dial with the option anew needs an answer of a linked peer, and leaves its link as it is', async () => {
-    const [a, b] = [await member(), await member()]
+    const a = await member()
+    const b = await member()
     const proxy = await proxyTo(a.address)
     await b.transport.connect(proxy.address)
     expect(await b.transport.connect(proxy.address, { anew: true })).toBe(a.transport.self)
@@ -153,7 +157,8 @@ describe('links', () => {
   })
 
   test('a slow dial makes its link, although a later dial has begun', async () => {
-    const [a, b] = [await member(), await member()]
+    const a = await member()
+    const b = await member()
     const slow = b.transport.connect(a.address)
     const later = b.transport.connect(a.address, { anew: true })
     expect(await Promise.all([slow, later])).toEqual([a.transport.self, a.transport.self])
@@ -161,7 +166,8 @@ describe('links', () => {
   })
 
   test('a dial makes its link on a path where it takes longer than one step may', async () => {
-    const [a, b] = [await member(), await member()]
+    const a = await member()
+    const b = await member()
     const [host, port] = a.address.split(':')
     const { address, end } = await listenOnLoopback(near => {
       const far = connect(Number(port), host)
@@ -176,7 +182,8 @@ describe('links', () => {
   })
 
   test('a dial gets no answer from a peer that proves itself and never greets', async () => {
-    const [a, { tcp }] = [await member(), await rawPeer()]
+    const a = await member()
+    const { tcp } = await rawPeer()
     await expect(a.transport.connect(`127.0.0.1:${await tcp.listen('127.0.0.1', 0)}`)).rejects.toThrow(ConnectTimeout)
   })
 
@@ -222,7 +229,8 @@ describe('links', () => {
   })
 
   test('a connection that does not become the link is closed', async () => {
-    const [a, b] = [await member(), await member()]
+    const a = await member()
+    const b = await member()
     const proxy = await proxyTo(a.address)
     await a.transport.connect(b.address)
     expect(await b.transport.connect(proxy.address)).toBe(a.transport.self)
@@ -262,7 +270,8 @@ describe('links', () => {
   })
 
   test('the link to a killed process goes down without an error in the log', async () => {
-    const [a, b] = [await member(), await member()]
+    const a = await member()
+    const b = await member()
     const proxy = await proxyTo(a.address)
     await b.transport.connect(proxy.address)
     await settle(() => a.events.history.length === 1, 'up')
@@ -317,7 +326,8 @@ describe('gossip', () => {
   })
 
   test('a peer receives gossip on a new link, although gossip for it was stuck on the old one', async () => {
-    const [a, b] = [await member(), await member()]
+    const a = await member()
+    const b = await member()
     const received = new Set<string>()
     a.pubsub.subscribe('topic', message => received.add(Buffer.from(message).toString()))
     const publishUntilReceived = (text: string) =>
@@ -337,11 +347,14 @@ describe('gossip', () => {
   })
 
   test('a peer receives gossip again after the stream to it has failed, even if the connection stays open', async () => {
-    const [dialer, listener] = [await rawPeer(), await rawPeer()]
-    const [a, b] = [dialer.node, listener.node]
+    const dialer = await rawPeer()
+    const listener = await rawPeer()
+    const a = dialer.node
+    const b = listener.node
     const connection = await dialer.connectTo(`127.0.0.1:${await listener.tcp.listen('127.0.0.1', 0)}`)
     const links = { up: () => [{ id: connection.remotePeer.toString(), connection }] }
-    const [from, to] = [new Libp2pPubSub(a, links, throwingLog), new Libp2pPubSub(b, { up: () => [] }, throwingLog)]
+    const from = new Libp2pPubSub(a, links, throwingLog)
+    const to = new Libp2pPubSub(b, { up: () => [] }, throwingLog)
     const received = new Set<string>()
     to.subscribe('topic', message => received.add(Buffer.from(message).toString()))
     for (const pubsub of [from, to]) {
@@ -371,7 +384,8 @@ describe('gossip', () => {
 
 describe('unauthenticated peers', () => {
   test('silent connections do not keep a member out, and the oldest of them make room', async () => {
-    const [a, b] = [await member(), await member()]
+    const a = await member()
+    const b = await member()
     const [host, port] = a.address.split(':')
     const silent = Array.from({ length: 400 }, () => connect(Number(port), host).on('error', () => {}))
     cleanups.push(() => {
@@ -394,7 +408,8 @@ describe('unauthenticated peers', () => {
       connect(Number(port), host)
         .on('error', () => {})
         .resume()
-    const [silent, slow] = [open(), open()]
+    const silent = open()
+    const slow = open()
     // This is the head of a TLS record with 16 KiB.
     slow.write(Uint8Array.of(22, 3, 1, 64, 0))
     const timer = setInterval(() => slow.write('x'), 100)
@@ -424,7 +439,9 @@ describe('unauthenticated peers', () => {
 
 describe('relays', () => {
   test('a relay sees no plain text, and a changed byte closes the link', async () => {
-    const [a, b, relay] = [await member(), await member(), await member()]
+    const a = await member()
+    const b = await member()
+    const relay = await member()
     await a.transport.connect(relay.address)
     await b.transport.connect(relay.address)
     await settle(() => relay.events.ups.length === 2, 'the relay is linked to both')
@@ -451,7 +468,8 @@ describe('relays', () => {
   })
 
   test('a relay that answers in place of the peer is refused', async () => {
-    const [a, b] = [await member(), await member()]
+    const a = await member()
+    const b = await member()
     const { node } = await linkedRawPeer(a)
     await settle(() => a.events.history.length === 1, 'up')
     await node.libp2p.handle(RELAY_PROTOCOL, async (stream: Stream) => {
@@ -466,7 +484,8 @@ describe('relays', () => {
 
   test('a relay closes the second stream if the dialer has disconnected while it was opened', async () => {
     const relay = await member()
-    const [dialer, { node }] = [await linkedRawPeer(relay), await linkedRawPeer(relay)]
+    const dialer = await linkedRawPeer(relay)
+    const { node } = await linkedRawPeer(relay)
     await settle(() => relay.events.ups.length === 2, 'the relay is linked to both')
     const onward: Stream[] = []
     await node.libp2p.handle(RELAY_PROTOCOL, (stream: Stream) => void onward.push(stream))
@@ -497,7 +516,8 @@ describe('listening', () => {
   })
 
   test('a member without a free file descriptor does not blame the peer for a failed dial', async () => {
-    const [a, b] = [await member(), await member()]
+    const a = await member()
+    const b = await member()
     const error = Object.assign(new Error('connect EMFILE'), { code: 'EMFILE' })
     const dial = vi.spyOn(Tcp.prototype, 'dial').mockRejectedValue(error)
     const dialled = a.transport.connect(b.address).finally(() => dial.mockRestore())
@@ -585,7 +605,8 @@ async function linkedRawPeer({ address, transport }: Awaited<ReturnType<typeof m
 /** Ids are random, so every second pair has the wanted order. */
 async function memberAndRawPeer(idOfPeer: 'smaller' | 'larger') {
   for (let tries = 0; tries < 64; tries++) {
-    const [a, peer] = [await member(), await rawPeer()]
+    const a = await member()
+    const peer = await rawPeer()
     const isSmaller = peer.id < a.transport.self
     if (isSmaller === (idOfPeer === 'smaller')) return { member: a, dial: () => peer.dial(a.address) }
   }

@@ -300,7 +300,8 @@ test.skipIf(process.platform !== 'linux')('a directory that cannot be made is an
 })
 
 test('no search begins while the disk has not answered the one before', async () => {
-  const [a, b] = [await announced('a', []), await announced('b', ['127.0.0.1:2'])]
+  const a = await announced('a', [])
+  const b = await announced('b', ['127.0.0.1:2'])
   // A search looks at its signal before each file.
   const reads = vi.spyOn(signal, 'throwIfAborted')
   expect(await Promise.all([find(a.source), find(a.source)])).toEqual([['127.0.0.1:2'], ['127.0.0.1:2']])

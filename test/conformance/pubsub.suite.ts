@@ -78,8 +78,10 @@ export function pubsubSuite(name: string, makeWorld: () => Promise<PubSubWorld>)
     })
 
     test('the transport reports the bytes of a message', async () => {
-      const [publisher, listener] = [await make(), await make()]
-      let [isReceived, reported] = [false, 0]
+      const publisher = await make()
+      const listener = await make()
+      let isReceived = false
+      let reported = 0
       listener.pubsub.subscribe(TOPIC, () => {
         isReceived = true
       })
@@ -95,7 +97,9 @@ export function pubsubSuite(name: string, makeWorld: () => Promise<PubSubWorld>)
 
     test('a message reaches a subscriber whose link runs through a relay', async () => {
       const received: string[] = []
-      const [publisher, relay, listener] = [await make(), await make(), await make()]
+      const publisher = await make()
+      const relay = await make()
+      const listener = await make()
       listener.pubsub.subscribe(TOPIC, message => received.push(text(message)))
       for (const { transport } of [publisher, listener])
         await during(world.settle, transport.start(NO_EVENTS), 'a start')

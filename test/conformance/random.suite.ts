@@ -33,7 +33,8 @@ export function randomSuite(name: string, makeRandom: () => Random): void {
 
     test('forks with different labels return different numbers', () => {
       const random = makeRandom()
-      const [a, b] = [random.fork('a'), random.fork('b')]
+      const a = random.fork('a')
+      const b = random.fork('b')
       const draw = (from: Random) => Array.from({ length: 8 }, () => from.integer(2 ** 32))
       expect(draw(a)).not.toEqual(draw(b))
     })

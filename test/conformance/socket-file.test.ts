@@ -56,19 +56,22 @@ describe('a socket file', () => {
   test('of a killed process is replaced by the next member at the same address', async () => {
     const port = (await freeAddress()).split(':')[1]
     await abandoned(socketPath(dir, `${ELSEWHERE}:${port}`) as string)
-    const [next, other] = [await member(`127.0.0.1:${port}`, dir, [ELSEWHERE]), await member()]
+    const next = await member(`127.0.0.1:${port}`, dir, [ELSEWHERE])
+    const other = await member()
     expect(await other.transport.connect(next.address)).toBe(next.transport.self)
   })
 
   test('on which nobody listens any more does not keep members from a connection by TCP', async () => {
-    const [a, b] = [await member('127.0.0.1:0', join(dir, 'missing')), await member()]
+    const a = await member('127.0.0.1:0', join(dir, 'missing'))
+    const b = await member()
     await abandoned(socketPath(dir, a.address) as string)
     expect(await b.transport.connect(a.address)).toBe(a.transport.self)
   })
 
   test('is not made if its path would be too long, and TCP takes its place', async () => {
     const longDir = join(dir, 'x'.repeat(100))
-    const [a, b] = [await member('127.0.0.1:0', longDir), await member('127.0.0.1:0', longDir)]
+    const a = await member('127.0.0.1:0', longDir)
+    const b = await member('127.0.0.1:0', longDir)
     expect(socketPath(longDir, a.address)).toBeUndefined()
     expect(await b.transport.connect(a.address)).toBe(a.transport.self)
   })
@@ -104,7 +107,8 @@ describe('local()', () => {
       running.delete('files')
       return mesh
     }
-    const [a, b] = [await start(), await start()]
+    const a = await start()
+    const b = await start()
     await Promise.all([a, b].map(mesh => mesh.ready({ members: 2, timeout: '60s' })))
     expect(a.members.map(({ addresses }) => addresses)).toEqual([
       [expect.stringMatching(/^127\.255\.255\.254:\d+$/)],

@@ -68,7 +68,8 @@ export function transportSuite(name: string, makeWorld: () => Promise<TransportW
     const connect = (from: Member, to: Member) => during(world.settle, from.reach(to), 'a connect')
 
     async function pair(): Promise<[Member, Member]> {
-      const [a, b] = [await join(), await join()]
+      const a = await join()
+      const b = await join()
       await connect(a, b)
       await world.settle(() => a.isUp(b) && b.isUp(a), 'both up')
       return [a, b]
@@ -87,7 +88,8 @@ export function transportSuite(name: string, makeWorld: () => Promise<TransportW
     })
 
     test('5: connect resolves with the id of the peer, and each side gets one onUp', async () => {
-      const [a, b] = [await join(), await join()]
+      const a = await join()
+      const b = await join()
       expect(await connect(a, b)).toBe(b.id)
       expect(a.isUp(b)).toBe(true)
       await world.settle(() => b.isUp(a), 'the listener is up')
@@ -105,7 +107,8 @@ export function transportSuite(name: string, makeWorld: () => Promise<TransportW
     })
 
     test('5: many connects at the same time make one link', async () => {
-      const [a, b] = [await join(), await join()]
+      const a = await join()
+      const b = await join()
       const connects = Promise.all(Array.from({ length: 10 }, () => a.reach(b)))
       const ids = await during(world.settle, connects, 'ten connects')
       expect(new Set(ids)).toEqual(new Set([b.id]))
@@ -139,7 +142,8 @@ export function transportSuite(name: string, makeWorld: () => Promise<TransportW
 
     test('1: two members that dial each other at the same time get one link, which stays up', async () => {
       for (let i = 0; i < 20; i++) {
-        const [a, b] = [await join(), await join()]
+        const a = await join()
+        const b = await join()
         const ids = Promise.all([a.reach(b), b.reach(a)])
         expect(await during(world.settle, ids, 'both connects')).toEqual([b.id, a.id])
         await world.settle(() => a.isUp(b) && b.isUp(a), 'both up')
@@ -185,7 +189,8 @@ export function transportSuite(name: string, makeWorld: () => Promise<TransportW
     })
 
     test('3: send returns false without a link', async () => {
-      const [a, b] = [await join(), await join()]
+      const a = await join()
+      const b = await join()
       for (const lane of LANES) expect(a.send(b, lane, patterned(1, 1))).toBe(false)
       expect(a.transport.send('nobody', 'data', patterned(1, 1))).toBe(false)
     })
@@ -245,7 +250,8 @@ export function transportSuite(name: string, makeWorld: () => Promise<TransportW
     })
 
     test('6: close does nothing if the peer has no link', async () => {
-      const [a, b] = [await join(), await join()]
+      const a = await join()
+      const b = await join()
       a.close(b)
       a.transport.close('nobody', 'test')
       await connect(a, b)
@@ -292,22 +298,18 @@ export function transportSuite(name: string, makeWorld: () => Promise<TransportW
     })
 
     test('8: members without a secret can connect if their meshes have the same name', async () => {
-      const [a, b, c] = [
-        await join({ secrets: [] }),
-        await join({ secrets: [] }),
-        await join({ secrets: [], mesh: 'b' })
-      ]
+      const a = await join({ secrets: [] })
+      const b = await join({ secrets: [] })
+      const c = await join({ secrets: [], mesh: 'b' })
       expect(await connect(a, b)).toBe(b.id)
       await refused(world, a, c.address)
       await refused(world, c, a.address)
     })
 
     test('8: a member with the old and the new secret can connect to members with one of them', async () => {
-      const [withOld, withBoth, withNew] = [
-        await join({ secrets: [SECRET] }),
-        await join({ secrets: [OTHER_SECRET, SECRET] }),
-        await join({ secrets: [OTHER_SECRET] })
-      ]
+      const withOld = await join({ secrets: [SECRET] })
+      const withBoth = await join({ secrets: [OTHER_SECRET, SECRET] })
+      const withNew = await join({ secrets: [OTHER_SECRET] })
       expect(await connect(withOld, withBoth)).toBe(withBoth.id)
       expect(await connect(withBoth, withNew)).toBe(withNew.id)
       expect(await connect(withNew, withBoth)).toBe(withBoth.id)
@@ -317,7 +319,9 @@ export function transportSuite(name: string, makeWorld: () => Promise<TransportW
     describe('through a relay', () => {
       /** Two members without a link, each linked to the third. */
       async function apart(): Promise<[Member, Member, Member]> {
-        const [a, b, relay] = [await join(), await join({ listen: false }), await join()]
+        const a = await join()
+        const b = await join({ listen: false })
+        const relay = await join()
         await connect(a, relay)
         await connect(b, relay)
         await world.settle(() => relay.isUp(a) && relay.isUp(b), 'both are linked to the third')
@@ -380,7 +384,8 @@ export function transportSuite(name: string, makeWorld: () => Promise<TransportW
 
       test('9: a member that is not linked to both ends, or only through another relay, passes nothing on', async () => {
         const [a, b, relay] = await pairThrough()
-        const [far, outsider] = [await join(), await join({ secrets: [OTHER_SECRET] })]
+        const far = await join()
+        const outsider = await join({ secrets: [OTHER_SECRET] })
         await connect(b, far)
         await world.settle(() => b.isUp(far), 'the far one is linked to one end')
         const attempts: [Member, Member, Member][] = [
@@ -396,11 +401,9 @@ export function transportSuite(name: string, makeWorld: () => Promise<TransportW
       })
 
       test('9: a peer with another secret is refused, even if the relay knows both', async () => {
-        const [old, both, renewed] = [
-          await join(),
-          await join({ secrets: [OTHER_SECRET, SECRET] }),
-          await join({ secrets: [OTHER_SECRET] })
-        ]
+        const old = await join()
+        const both = await join({ secrets: [OTHER_SECRET, SECRET] })
+        const renewed = await join({ secrets: [OTHER_SECRET] })
         await connect(old, both)
         await connect(renewed, both)
         await world.settle(() => both.isUp(old) && both.isUp(renewed), 'the relay is linked to both')
@@ -410,7 +413,8 @@ export function transportSuite(name: string, makeWorld: () => Promise<TransportW
     })
 
     test('start: a member that does not listen has no address and can dial', async () => {
-      const [a, b] = [await join(), await join({ listen: false })]
+      const a = await join()
+      const b = await join({ listen: false })
       expect(b.addresses).toEqual([])
       expect(await connect(b, a)).toBe(a.id)
       await world.settle(() => a.isUp(b), 'the listener is up')
@@ -437,7 +441,8 @@ export function transportSuite(name: string, makeWorld: () => Promise<TransportW
     })
 
     test('stop: a connect that still waits settles', async () => {
-      const [a, b] = [await join(), await join()]
+      const a = await join()
+      const b = await join()
       const outcome = a.connect(b.address).then(
         () => 'resolved',
         () => 'rejected'

@@ -115,7 +115,9 @@ describe('cachemesh', () => {
       JSON.parse(await done('token', '--json', ...args)).token
     const file = join(processes.dir, 'page-secret')
     writeFileSync(file, SECRET)
-    const [token, again, withSecret] = [await tokenFor(), await tokenFor(), await tokenFor('--secret-file', file)]
+    const token = await tokenFor()
+    const again = await tokenFor()
+    const withSecret = await tokenFor('--secret-file', file)
     expect(again).toBe(token)
     expect(withSecret).not.toBe(token)
     expect(await done('token')).toContain(`/cachemesh/#${token}`)

@@ -81,7 +81,8 @@ function randomLine(dice: Dice): string {
 it('serveMemcached gives the replies of Memcached', async ({ skip }) => {
   skip(!existsSync(PROGRAM), `there is no ${PROGRAM}: install the package memcached`)
   const folder = mkdtempSync(join(tmpdir(), 'cachemesh-memcached-'))
-  const [realPath, path] = [join(folder, 'real.sock'), join(folder, 'server.sock')]
+  const realPath = join(folder, 'real.sock')
+  const path = join(folder, 'server.sock')
   const child = spawn(PROGRAM, ['-s', realPath, '-u', userInfo().username], { stdio: 'ignore' })
   const mesh = await createMesh({ name: `memcached-${process.pid}`, listen: false, log: false })
   const server = await serveMemcached(mesh, { path })
@@ -91,7 +92,8 @@ it('serveMemcached gives the replies of Memcached', async ({ skip }) => {
     await mesh.leave()
   })
   await until('memcached listens', () => existsSync(realPath))
-  const [real, own] = [new Client(realPath), new Client(path)]
+  const real = new Client(realPath)
+  const own = new Client(path)
   const dice = new Dice('memcached')
   const history: string[] = []
   for (let i = 0; i < 10_000; i++) {

@@ -35,7 +35,9 @@ async function started(program: string, args: string[], path: string): Promise<C
 
 /** One server in this process, and one in another. */
 async function twoServers() {
-  const [dir, here, there] = [newFolder(), newPath(), newPath()]
+  const dir = newFolder()
+  const here = newPath()
+  const there = newPath()
   const mesh = await createMesh({ name: 'channels', discovery: [local({ dir })], log: false })
   const server = await serveRedis(mesh, { path: here })
   onTestFinished(async () => {
@@ -70,7 +72,9 @@ function talkTo(path: string) {
 }
 
 async function transcript(subscriberPath: string, otherPath: string, protocol: string): Promise<string[]> {
-  const [subscriber, second, other] = [talkTo(subscriberPath), talkTo(otherPath), talkTo(otherPath)]
+  const subscriber = talkTo(subscriberPath)
+  const second = talkTo(otherPath)
+  const other = talkTo(otherPath)
   await subscriber([`HELLO ${protocol}`])
   const counts = ['NUMSUB a b s a', 'SHARDNUMSUB a s t', 'NUMPAT', 'CHANNELS a*', 'SHARDCHANNELS t*', 'NUMSUB']
   const count = () => other(counts.map(line => `PUBSUB ${line}`))
@@ -100,7 +104,8 @@ it.for(['2', '3'])('two servers answer like Redis in version %s of its protocol'
 
 it('messages arrive right after a subscription, in bursts, and up to the largest request', LONG, async () => {
   const { here, there } = await twoServers()
-  const [subscriber, publisher] = [clientOf(here), clientOf(there)]
+  const subscriber = clientOf(here)
+  const publisher = clientOf(there)
   for (let i = 0; i < 100; i++) {
     await subscriber.subscribe('news')
     await Promise.all([once(subscriber, 'message'), publisher.publish('news', 'first')])
@@ -129,7 +134,9 @@ it('PUBSUB leaves out a server that was just killed', LONG, async () => {
 
 it('a frozen server is not counted, and disconnects the subscribers that have missed a message', LONG, async () => {
   const { mesh, here, there, child } = await twoServers()
-  const [subscriber, idle, publisher] = [clientOf(there), clientOf(there), clientOf(here)]
+  const subscriber = clientOf(there)
+  const idle = clientOf(there)
+  const publisher = clientOf(here)
   await Promise.all([subscriber.subscribe('news'), idle.ping()])
   let log = ''
   child.stdout?.on('data', piece => {

@@ -12,7 +12,8 @@ import { serveRedis } from '../../lib/integrations/redis.ts'
 import { Processes } from './processes.ts'
 
 /** Debian's packages are only for its own interpreters, and others may come first on the path. */
-const [PYTHON, RUBY] = ['/usr/bin/python3', '/usr/bin/ruby']
+const PYTHON = '/usr/bin/python3'
+const RUBY = '/usr/bin/ruby'
 const PROGRAMS = [
   [PYTHON, 'redis-py.py'],
   [PYTHON, 'django-redis.py'],

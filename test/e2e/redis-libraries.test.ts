@@ -27,7 +27,8 @@ it('counters, locks, sessions and rate limits go on without a mistake', async ()
   const members = await processes.mesh(3, { name: 'clients' })
   const paths = members.map((_, i) => join(processes.dir, `${i}.sock`))
   await Promise.all(members.map((member, i) => member.ask('startServer', paths[i] as string)))
-  const [first, second] = [new Redis(paths[0] as string), new Redis(paths[1] as string)]
+  const first = new Redis(paths[0] as string)
+  const second = new Redis(paths[1] as string)
   const client = createClient({ socket: { path: paths[1] as string, tls: false } })
   await client.connect()
 

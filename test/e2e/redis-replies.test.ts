@@ -63,7 +63,8 @@ async function compare(seed: string, count: number, version: string): Promise<vo
   const [real, own] = await bothServers()
   await Promise.all([real, own].map(client => client.ask([['HELLO', version]])))
   const dice = new Dice(seed)
-  let [compared, known] = [0, 0]
+  let compared = 0
+  let known = 0
   while (compared < count) {
     const lines = Array.from({ length: BATCH }, () => randomLine(dice))
     const [expected, actual] = await Promise.all([real.ask(lines), own.ask(lines)])

@@ -39,15 +39,18 @@ afterEach(async () => {
 
 describe('an application', () => {
   it('shares its keys with its other processes, through ioredis and node-redis', async () => {
-    const [first, second] = [await application(), await application()]
+    const first = await application()
+    const second = await application()
     await first.ask('write', KEYS)
     expect(await second.ask('read', KEYS)).toEqual(KEYS)
     expect(await second.ask('readWithNodeRedis', 'key 7')).toBe('key 7')
   })
 
   it('has a server that refuses clients without its own password', async () => {
-    const [first, second] = [await application(), await application()]
-    const [own, other] = [new URL(await first.ask('url')), new URL(await second.ask('url'))]
+    const first = await application()
+    const second = await application()
+    const own = new URL(await first.ask('url'))
+    const other = new URL(await second.ask('url'))
     const client = clientOf(`redis://${own.host}`)
     await expect(client.get('key')).rejects.toThrow('NOAUTH')
     await expect(client.auth(other.password)).rejects.toThrow('WRONGPASS')
@@ -72,7 +75,8 @@ describe('an application', () => {
   )
 
   it('loses no confirmed write when a process is killed', async () => {
-    const [killed, survivor] = [await application(), await application()]
+    const killed = await application()
+    const survivor = await application()
     await killed.ask('write', KEYS)
     await killed.kill()
     expect(await survivor.ask('read', KEYS)).toEqual(KEYS)

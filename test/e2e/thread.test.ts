@@ -60,7 +60,8 @@ describe('an application whose keys have a thread', () => {
 
   it('reads from near copies, and never gets a value that another process has replaced or removed', async () => {
     const plan = { name: 'shop', thread: true, timeout: '60s' } as const
-    const [writer, reader] = [await processes.member(plan), await processes.member(plan)]
+    const writer = await processes.member(plan)
+    const reader = await processes.member(plan)
     await allReady([writer, reader], 4)
     const changes = [
       { make: (key: string) => writer.ask('set', key, 'new'), expected: 'new' },
@@ -84,7 +85,8 @@ describe('an application whose keys have a thread', () => {
 
   it('delays no write while it is blocked, and reads no old value right after that', async () => {
     const plan = { name: 'shop', thread: true, timeout: '60s' } as const
-    const [writer, reader] = [await processes.member(plan), await processes.member(plan)]
+    const writer = await processes.member(plan)
+    const reader = await processes.member(plan)
     await allReady([writer, reader], 4)
     const keys = Array.from({ length: 20 }, (_, i) => `key ${i}`)
     const changes = {
@@ -97,7 +99,8 @@ describe('an application whose keys have a thread', () => {
       tag: () => writer.ask('invalidateTag', 'sale'),
       clear: () => writer.ask('clear')
     }
-    const [blocked, end] = [join(processes.dir, 'blocked'), join(processes.dir, 'end')]
+    const blocked = join(processes.dir, 'blocked')
+    const end = join(processes.dir, 'end')
     for (const [name, change] of Object.entries(changes)) {
       await Promise.all(keys.map(key => writer.ask('set', key, 'old', ['sale'])))
       const peeked = reader.ask('peekAfterBlock', keys, blocked, end)

@@ -31,7 +31,8 @@ export async function clusterWorkers(): Promise<Workers> {
   const origin = await startOrigin()
   const env = plainEnv(origin.dir, { WORKERS: String(WORKERS), ORIGIN: origin.url, PLAN: JSON.stringify(PLAN) })
   const primary = fork(join(PROGRAMS, 'primary.js'), {
-    ...{ env, execArgv: [] },
+    env,
+    execArgv: [],
     // Warnings of a busy machine do not matter here.
     stdio: ['ignore', 'ignore', 'ignore', 'ipc']
   })
@@ -52,8 +53,12 @@ export async function pm2Workers(): Promise<Workers> {
   const origin = await startOrigin()
   const program = require.resolve('pm2/bin/pm2')
   const env = plainEnv(origin.dir, {
-    ...{ ORIGIN: origin.url, PLAN: JSON.stringify(PLAN), PM2_HOME: join(origin.dir, 'pm2') },
-    ...{ PM2_DISCRETE_MODE: 'true', PM2_DISABLE_VERSION_CHECK: 'true', PM2_PROGRAMMATIC: 'true' }
+    ORIGIN: origin.url,
+    PLAN: JSON.stringify(PLAN),
+    PM2_HOME: join(origin.dir, 'pm2'),
+    PM2_DISCRETE_MODE: 'true',
+    PM2_DISABLE_VERSION_CHECK: 'true',
+    PM2_PROGRAMMATIC: 'true'
   })
   const pm2 = (...args: string[]) => promisify(execFile)(process.execPath, [program, ...args], { env })
   await pm2('start', join(PROGRAMS, 'worker.js'), '-i', String(WORKERS), '--no-autorestart', '--no-pmx')

@@ -48,7 +48,9 @@ function call(method: (callback: (error: unknown, answer?: unknown) => void) => 
 /** Freezes a member, and makes requests until it has been replaced. Returns their errors and the longest wait. */
 async function whileFrozen(request: Request): Promise<{ errors: unknown[]; longestMs: number }> {
   const errors: unknown[] = []
-  let [nowMs, longestMs, open] = [0, 0, 0]
+  let nowMs = 0
+  let longestMs = 0
+  let open = 0
   async function measure(key: string): Promise<void> {
     const beganMs = nowMs
     open++

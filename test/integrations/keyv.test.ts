@@ -49,7 +49,9 @@ it('shares values, deletes and clears between members, one namespace at a time',
 
 it('separates namespaces also if Keyv leaves the keys alone, as keyv 6 does', async () => {
   const keyvOf = (namespace?: string) => new Keyv({ store: keyvStore(mesh), namespace, useKeyPrefix: false } as object)
-  const [a, b, none] = [keyvOf('plain-a'), keyvOf('plain-b'), keyvOf(undefined)]
+  const a = keyvOf('plain-a')
+  const b = keyvOf('plain-b')
+  const none = keyvOf(undefined)
   await Promise.all([a.set('key', 'a'), b.set('key', 'b'), none.set('key', 'none')])
   expect(await Promise.all([a.get('key'), b.get('key'), none.get('key')])).toEqual(['a', 'b', 'none'])
   await none.clear()
@@ -57,7 +59,8 @@ it('separates namespaces also if Keyv leaves the keys alone, as keyv 6 does', as
 })
 
 it('tells keyv 6 for each key whether it had a value, and keyv 5 whether all had one', async () => {
-  const [five, six] = [keyvStore(mesh, { name: 'deleted' }), keyvStore(mesh, { name: 'deleted' })]
+  const five = keyvStore(mesh, { name: 'deleted' })
+  const six = keyvStore(mesh, { name: 'deleted' })
   // Keyv 6 looks for this property when it gets a store.
   expect(six.capabilities).toEqual({})
   for (const store of [five, six]) {
@@ -89,7 +92,8 @@ it('refuses `false` as a TTL, and does not take it for one that has elapsed', as
 
 it('keeps keys of any length, and values that keyv does not serialize', async () => {
   const keyv = new Keyv({ store: keyvStore(mesh), serialize: undefined, deserialize: undefined } as object)
-  const [one, other] = [`${'long '.repeat(5_000)}1`, `${'long '.repeat(5_000)}2`]
+  const one = `${'long '.repeat(5_000)}1`
+  const other = `${'long '.repeat(5_000)}2`
   await keyv.set(one, new Map([['a', new Date(0)]]))
   expect([await keyv.get(one), await keyv.get(other)]).toEqual([new Map([['a', new Date(0)]]), undefined])
 })

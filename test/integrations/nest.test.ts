@@ -377,7 +377,8 @@ describe('MeshModule', () => {
       NestFactory.createApplicationContext(applicationWith(MeshModule.forRoot({ name: 'nest two', listen: false })), {
         logger: false
       })
-    const [server, worker] = [await start(), await start()]
+    const server = await start()
+    const worker = await start()
     const shared = worker.get<Mesh>(MESH)
     await server.close()
     await server.close()

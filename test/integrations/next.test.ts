@@ -44,7 +44,8 @@ it('gives each reader a stream of its own, and keeps the rest of the entry', asy
   const { value, ...rest } = entryOf('tea', { tags: ['drinks'], expire: Number.POSITIVE_INFINITY })
   expect(await handler.get('menu', [])).toBeUndefined()
   await handler.set('menu', Promise.resolve({ value, ...rest }))
-  const [first, second] = [await handler.get('menu', []), await handler.get('menu', [])]
+  const first = await handler.get('menu', [])
+  const second = await handler.get('menu', [])
   expect([await textOf(first), await textOf(second)]).toEqual(['tea', 'tea'])
   expect(first).toMatchObject(rest)
 })
@@ -418,13 +419,15 @@ describe('a process that has not heard of a revalidation', () => {
     const t = simulated(2, { seed: 12 })
     await t.run('3s')
     const [here, there] = t.meshes.map(member => new NextMesh(async () => member)) as [NextMesh, NextMesh]
-    const [{ revalidations }, fetchedAt] = [await there.joined(), nowMs()]
+    const { revalidations } = await there.joined()
+    const fetchedAt = nowMs()
     const stateOf = (madeAt: number) => t.until(revalidations.stateOf(tags, madeAt))
     await t.until(here.joined())
     t.cut([0], [1])
     await t.run('10s')
     await t.until(useCacheHandler(here).updateTags(tags))
-    const [beganAt, Pages] = [nowMs(), responseHandler(there)]
+    const beganAt = nowMs()
+    const Pages = responseHandler(there)
     const request = new Pages({})
     expect(await stateOf(fetchedAt)).toBe('fresh')
     const hear = async (): Promise<void> => {

@@ -105,7 +105,8 @@ describe('a cache that follows a table', () => {
   })
 
   it('does not store a load that has read the row before the commit', async () => {
-    const [hasRead, isHeld] = [new Signal(), new Signal()]
+    const hasRead = new Signal()
+    const isHeld = new Signal()
     const slow = mesh.cache('slow', {
       ttl: '1h',
       load: async (id: string) => {
@@ -339,7 +340,8 @@ describe('caughtUp', () => {
   })
 
   it('does not count a snapshot that was taken before the call', async () => {
-    const [hasSnapshot, isReleased] = [new Signal(), new Signal()]
+    const hasSnapshot = new Signal()
+    const isReleased = new Signal()
     let isHolding = false
     const query = async (sql: string, params: never) => {
       const result = await database.query<object>(sql, params)

@@ -29,7 +29,8 @@ it('gives prom-client the same samples that the text has', async () => {
   const member = await busyMember()
   const register = new Registry()
   const stop = collectMetrics(member, register)
-  const [scraped, text] = [await register.metrics(), metricsText(member)]
+  const scraped = await register.metrics()
+  const text = metricsText(member)
   const samplesOf = (lines: string) => lines.split('\n').filter(line => line !== '' && !line.startsWith('#'))
   expect(samplesOf(scraped).sort()).toEqual(samplesOf(text).sort())
   expect(samplesOf(text).length).toBeGreaterThan(80)

@@ -80,7 +80,8 @@ describe('a store for express-rate-limit', () => {
   })
 
   it('resets one key, or all of its limiter', async () => {
-    const [api, login] = [storeOf(mesh, 'api'), storeOf(mesh, 'api/login')]
+    const api = storeOf(mesh, 'api')
+    const login = storeOf(mesh, 'api/login')
     for (const key of ['ann', 'bob']) await Promise.all([api.increment(key), login.increment(key)])
     await api.resetKey('ann')
     expect([await api.get('ann'), await api.get('bob')]).toMatchObject([undefined, { totalHits: 1 }])
@@ -136,7 +137,8 @@ describe('the local counts of a store', () => {
     vi.useFakeTimers({ toFake: ['Date'] })
     onTestFinished(() => void vi.useRealTimers())
     const left = await createMesh({ name: 'limits-local', listen: false, log: false })
-    const [store, other] = [expressStore(left, 'api'), expressStore(left, 'login')]
+    const store = expressStore(left, 'api')
+    const other = expressStore(left, 'login')
     await store.increment('ann')
     const { resetTime } = await store.increment('ann')
     await left.leave()
@@ -190,7 +192,8 @@ describe('a store for @fastify/rate-limit', () => {
   }
 
   it('counts for two applications together, and each limit by itself', async () => {
-    const [first, second] = [await application(mesh), await application(mesh)]
+    const first = await application(mesh)
+    const second = await application(mesh)
     expect([await first('/'), await second('/'), await first('/'), await second('/')]).toEqual([200, 200, 429, 429])
     expect([await first('/own'), await second('/own')]).toEqual([200, 429])
   })
@@ -213,10 +216,8 @@ describe('a store for @fastify/rate-limit', () => {
   it('lets `skipOnError` decide if the mesh fails, without `localFallback`', async () => {
     const left = await createMesh({ name: 'limits-left', listen: false })
     const store = fastifyStore(left, 'shop', { localFallback: false })
-    const [strict, lenient] = [
-      await application(left, { store }),
-      await application(left, { store, skipOnError: true })
-    ]
+    const strict = await application(left, { store })
+    const lenient = await application(left, { store, skipOnError: true })
     await left.leave()
     expect([await strict('/'), await strict('/own'), await lenient('/')]).toEqual([500, 500, 200])
   })
@@ -271,7 +272,8 @@ describe('a storage for @nestjs/throttler', () => {
 
   it('blocks in its own process if the mesh fails, or fails too without `localFallback`', async () => {
     const left = await createMesh({ name: 'limits-nest', listen: false, log: false })
-    const [strict, lenient] = [nestStorage(left, 'a', { localFallback: false }), nestStorage(left, 'a')]
+    const strict = nestStorage(left, 'a', { localFallback: false })
+    const lenient = nestStorage(left, 'a')
     await left.leave()
     await expect(strict.increment('ann', MINUTE_MS, 1, 0, 'default')).rejects.toThrow('has left')
     const hit = async () => (await lenient.increment('ann', MINUTE_MS, 1, 10 * MINUTE_MS, 'default')).isBlocked

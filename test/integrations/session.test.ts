@@ -169,7 +169,8 @@ describe('sessionStore', () => {
     const save = (opened: Session, user: string) => call(t, done => Object.assign(opened, { user }).save(done))
     await call(t, done => first.set('a', { cookie: { expires: inMs(60_000), originalMaxAge: 60_000 } }, done))
     await call(t, done => first.set('b', { cookie: {} }, done))
-    const [early, late] = [await read('a'), await read('a')]
+    const early = await read('a')
+    const late = await read('a')
     await save(early, 'Ann')
     await save(await read('b'), 'Bob ☕')
     expect(await call(t, done => second.all(done))).toMatchObject({ a: { user: 'Ann' }, b: { user: 'Bob ☕' } })
@@ -210,7 +211,8 @@ describe('sessionStore', () => {
     const [first, second] = stores as Two
     const read = () => call<Session>(t, done => (first as unknown as session.Store).load('a', done as never))
     await call(t, done => first.set('a', { cookie: { expires: null, originalMaxAge: null } }, done))
-    const [early, late] = [await read(), await read()]
+    const early = await read()
+    const late = await read()
     early.cookie.maxAge = 3_600_000
     await call(t, done => first.touch('a', early, done))
     expect((await read()).cookie.originalMaxAge).toBeGreaterThan(3_000_000)

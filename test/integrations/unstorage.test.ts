@@ -93,7 +93,9 @@ it('shares items between members, and tells watchers in all of them about change
   await t.run('5s')
   const storageAt = (index: number) =>
     createStorage().mount('pages', meshDriver({ mesh: t.meshes[index] as Mesh, name: 'pages', watch: true }))
-  const [first, second, third] = [storageAt(0), storageAt(1), storageAt(2)]
+  const first = storageAt(0)
+  const second = storageAt(1)
+  const third = storageAt(2)
   const heard: string[] = []
   for (const storage of [first, third]) await t.until(storage.watch((event, key) => heard.push(`${event} ${key}`)))
   await t.until(first.setItem('pages:home', { title: 'Home' }))

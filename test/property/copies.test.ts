@@ -35,7 +35,10 @@ const key = type(...KEYS)
 const partition = fc.constantFrom(...PARTITIONS)
 const entry = fc
   .record({
-    ...{ namespace, key, backups: fc.nat(3), size: fc.integer({ min: 1, max: 300 }) },
+    namespace,
+    key,
+    backups: fc.nat(3),
+    size: fc.integer({ min: 1, max: 300 }),
     stamp: fc.integer({ min: 1, max: 40 }),
     kind: type('value', 'value', 'value', 'tombstone'),
     tags: fc.constantFrom<string[]>([], [], ['a'], ['a', 'b']),
@@ -96,8 +99,10 @@ class Play {
   }
 
   step(step: Step): void {
-    const [before, roles] = [this.#records(), [...this.#roles]]
-    ;[this.#evicted, this.#givenUp] = [[], []]
+    const before = this.#records()
+    const roles = [...this.#roles]
+    this.#evicted = []
+    this.#givenUp = []
     const isMeant = this.#perform(step)
     this.#checkRemovals(before, roles, isMeant)
     this.#checkSums()
@@ -209,7 +214,8 @@ class Play {
   }
 
   #checkLog(partition: number): void {
-    const [store, follower] = [this.#store, this.#follower]
+    const store = this.#store
+    const follower = this.#follower
     const own = this.#records().filter(one => one.partition === partition)
     const wanted = own.map(record => ({ position: this.#positions.get(nameOf(record)) as number, record }))
     wanted.sort((a, b) => a.position - b.position)

@@ -113,7 +113,8 @@ describe('a view', () => {
   it('has a stateHash that covers present members and ignores departed ones', () => {
     fc.assert(
       fc.property(anyRecords, anyRecords, (a, b) => {
-        const [left, right] = [merged(NOBODY, a), merged(NOBODY, b)]
+        const left = merged(NOBODY, a)
+        const right = merged(NOBODY, b)
         const same = JSON.stringify(presentRecords(left)) === JSON.stringify(presentRecords(right))
         expect(left.stateHash === right.stateHash).toBe(same)
       }),
@@ -150,7 +151,8 @@ describe('a view', () => {
     fc.assert(
       fc.property(anyRecords, anyRecords, (before, records) => {
         const view = merged(NOBODY, before)
-        const [atOnce, oneByOne] = [view.with(...records), merged(view, records)]
+        const atOnce = view.with(...records)
+        const oneByOne = merged(view, records)
         expect([...atOnce.records]).toStrictEqual([...oneByOne.records])
         expect([atOnce.hash, atOnce.stateHash]).toEqual([oneByOne.hash, oneByOne.stateHash])
         expect(atOnce === view).toBe(oneByOne === view)

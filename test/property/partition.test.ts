@@ -15,16 +15,36 @@ const MODES: Readonly<Record<string, Mode>> = {
   'splits with a merge function': { members: 5, backups: 2, acks: 1, splits: true, merges: true, lostLinks: true },
   'members that join': { members: 5, backups: 1, acks: 1, joins: true, lostLinks: true },
   'caches with one and with two backups': {
-    ...{ members: 5, backups: 2, acks: 1, crashes: 1, joins: true, mixed: true, lostLinks: true }
+    members: 5,
+    backups: 2,
+    acks: 1,
+    crashes: 1,
+    joins: true,
+    mixed: true,
+    lostLinks: true
   },
   evictions: { members: 5, backups: 2, acks: 1, joins: true, lostLinks: true, evictions: true },
   'all of that': {
-    ...{ members: 5, backups: 2, acks: 1, crashes: 2, splits: true, pauses: true, joins: true },
-    ...{ lostLinks: true, evictions: true, mayLose: true }
+    members: 5,
+    backups: 2,
+    acks: 1,
+    crashes: 2,
+    splits: true,
+    pauses: true,
+    joins: true,
+    lostLinks: true,
+    evictions: true,
+    mayLose: true
   },
   'all but crashes and evictions': {
-    ...{ members: 5, backups: 2, acks: 1, splits: true, pauses: true, joins: true },
-    ...{ lostLinks: true, merges: true }
+    members: 5,
+    backups: 2,
+    acks: 1,
+    splits: true,
+    pauses: true,
+    joins: true,
+    lostLinks: true,
+    merges: true
   }
 }
 const IN_SHORT_RUN = 100

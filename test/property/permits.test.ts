@@ -46,7 +46,11 @@ class Member {
     const topology = fakeTopology(answers, { self: id })
     const stats = new Stats()
     this.permits = new OriginPermits({
-      ...{ self: id, clock, stats, topology, server: this.server },
+      self: id,
+      clock,
+      stats,
+      topology,
+      server: this.server,
       links: fake({
         listen: (_, listener) => {
           this.permitOver = listener as unknown as typeof this.permitOver

@@ -30,7 +30,8 @@ it('gives a new member exactly the partitions for which it has the highest score
     fc.property(someMembers(1), anySalt, copiesKept, (members, salt, copies) => {
       const [joiner, ...others] = members as [Placed, ...Placed[]]
       fc.pre(hasSameSites(members, others))
-      const [before, after] = [buildTable(others, salt, copies), buildTable(members, salt, copies)]
+      const before = buildTable(others, salt, copies)
+      const after = buildTable(members, salt, copies)
       const byScore = scoreboard(members, salt)
       const expected = [...Array(PARTITIONS).keys()]
         .filter(partition => byScore(partition)[0] === joiner)
@@ -49,8 +50,10 @@ it('gives each partition of a leaving member to the highest score of the others,
     fc.property(someMembers(1), anySalt, copiesKept, (members, salt, copies) => {
       const [leaver, ...others] = members as [Placed, ...Placed[]]
       fc.pre(hasSameSites(members, others))
-      const [before, after] = [buildTable(members, salt, copies), buildTable(others, salt, copies)]
-      const [byScore, byScoreAfter] = [scoreboard(members, salt), scoreboard(others, salt)]
+      const before = buildTable(members, salt, copies)
+      const after = buildTable(others, salt, copies)
+      const byScore = scoreboard(members, salt)
+      const byScoreAfter = scoreboard(others, salt)
       const expected = [...Array(PARTITIONS).keys()]
         .filter(partition => byScore(partition)[0] === leaver)
         .map(partition => ({ partition, from: leaver.id, to: byScoreAfter(partition)[0]?.id }))
@@ -64,7 +67,8 @@ it('gives each partition of a leaving member to the highest score of the others,
 it('plans a move for each partition whose primary differs between two tables', { tags: ['long'] }, () => {
   fc.assert(
     fc.property(someMembers(0), someMembers(0), anySalt, (membersBefore, membersAfter, salt) => {
-      const [before, after] = [buildTable(membersBefore, salt, 1), buildTable(membersAfter, salt, 1)]
+      const before = buildTable(membersBefore, salt, 1)
+      const after = buildTable(membersAfter, salt, 1)
       const expected = [...Array(PARTITIONS).keys()]
         .map(partition => ({ partition, from: before.primary(partition), to: after.primary(partition) }))
         .filter(({ from, to }) => from !== to)
@@ -84,7 +88,8 @@ it('makes the same table from the one before as from nothing', { tags: ['long'] 
       anySalt,
       copiesKept,
       (members, changes, salt, copies) => {
-        let [now, table] = [members, buildTable(members, salt, copies)]
+        let now = members
+        let table = buildTable(members, salt, copies)
         for (const { by, departed, isJoin } of changes) {
           now = isJoin ? [...now.filter(({ id }) => id !== by.id), by] : now.filter((_, index) => index !== departed)
           const anew = buildTable(now, salt, copies)
@@ -139,7 +144,8 @@ it('makes the first backup primary if the whole site of the primary departs, or 
 
 /** False if the copies were spread over zones before, and over hosts now. Then most rows change. */
 function hasSameSites(before: readonly Placed[], after: readonly Placed[]): boolean {
-  const [was, is] = [sitesOf(before), sitesOf(after)]
+  const was = sitesOf(before)
+  const is = sitesOf(after)
   return after.every(member => was(member) === is(member))
 }
 
@@ -149,7 +155,8 @@ function expectChangedRows(
   isChanged: (partition: number) => boolean
 ): void {
   for (let partition = 0; partition < PARTITIONS; partition++) {
-    const [old, now] = [before.replicas(partition), after.replicas(partition)]
+    const old = before.replicas(partition)
+    const now = after.replicas(partition)
     if (isSameRow(old, now) === isChanged(partition)) throw new Error(`row ${partition} was ${old} and is ${now}`)
   }
 }
@@ -163,7 +170,8 @@ interface Takeover {
 
 /** The new primaries of the partitions whose primary departs while the first backup remains. */
 function takeovers(members: readonly Placed[], remaining: readonly Placed[], salt: Salt): Takeover[] {
-  const [before, after] = [buildTable(members, salt, 2), buildTable(remaining, salt, 2)]
+  const before = buildTable(members, salt, 2)
+  const after = buildTable(remaining, salt, 2)
   const memberOf = new Map(members.map(member => [member.id, member]))
   const takeovers: Takeover[] = []
   for (let partition = 0; partition < PARTITIONS; partition++) {

@@ -98,7 +98,8 @@ export function isSameRow(a: readonly string[], b: readonly string[]): boolean {
 /** Throws at the first difference. */
 export function compareRows(actual: PartitionTable, expected: (partition: number) => readonly string[]): void {
   for (let partition = 0; partition < PARTITIONS; partition++) {
-    const [row, expectedRow] = [actual.replicas(partition), expected(partition)]
+    const row = actual.replicas(partition)
+    const expectedRow = expected(partition)
     if (!isSameRow(row, expectedRow)) throw new Error(`partition ${partition}: ${row} instead of ${expectedRow}`)
   }
 }

@@ -30,7 +30,8 @@ it('makes the same table, whatever the order of the members', () => {
     fc.property(someMembers(0), anySalt, fc.infiniteStream(fc.nat()), (members, salt, dice) => {
       const shuffled = members.map(member => ({ member: { ...member }, at: dice.next().value as number }))
       const reordered = shuffled.sort((a, b) => a.at - b.at).map(({ member }) => member)
-      const [table, otherTable] = [buildTable(members, salt, 3), buildTable(reordered, salt, 3)]
+      const table = buildTable(members, salt, 3)
+      const otherTable = buildTable(reordered, salt, 3)
       expect(otherTable.ids).toEqual(table.ids)
       compareRows(otherTable, partition => table.replicas(partition))
     }),
@@ -41,7 +42,8 @@ it('makes the same table, whatever the order of the members', () => {
 it('makes the same first ranks, whatever the number of copies', () => {
   fc.assert(
     fc.property(someMembers(1), anySalt, (members, salt) => {
-      const [shortTable, longTable] = [buildTable(members, salt, 2), buildTable(members, salt, 4)]
+      const shortTable = buildTable(members, salt, 2)
+      const longTable = buildTable(members, salt, 4)
       compareRows(shortTable, partition => longTable.replicas(partition).slice(0, 2))
     }),
     RUNS

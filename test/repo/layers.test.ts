@@ -248,7 +248,8 @@ function levelOf(file: string): number {
 }
 
 function mayImport(from: string, to: string): boolean {
-  const [fromLevel, toLevel] = [levelOf(from), levelOf(to)]
+  const fromLevel = levelOf(from)
+  const toLevel = levelOf(to)
   if (fromLevel === -1 || toLevel === -1) return false
   return fromLevel < toLevel || (fromLevel === toLevel && from.includes('/'))
 }

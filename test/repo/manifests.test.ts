@@ -78,13 +78,15 @@ describe.each([DEPLOY, GUIDE])('the program in %s leaves', page => {
 
   /** The signal comes during the first request. `sleep` stands for the time that the program gives its last requests. */
   async function stopped(answer: (response: ServerResponse) => void, sleep: () => Promise<void>) {
-    const [leave, exit] = [vi.fn(async () => ({ remaining: { records: 0 } })), vi.fn()]
+    const leave = vi.fn(async () => ({ remaining: { records: 0 } }))
+    const exit = vi.fn()
     const server = createServer((_, response) => answer(response)).listen(0, '127.0.0.1')
     onTestFinished(() => server.close().closeAllConnections())
     await once(server, 'listening')
     const stop = runInNewContext(`(${stopText})`, { server, once, sleep, mesh: { leave }, process: { exit } })
     const ended = new Promise(resolve => server.prependOnceListener('request', () => resolve(stop())))
-    const [agent, { port }] = [new Agent({ keepAlive: true, maxSockets: 1 }), server.address() as AddressInfo]
+    const agent = new Agent({ keepAlive: true, maxSockets: 1 })
+    const { port } = server.address() as AddressInfo
     let answers = 0
     for (let i = 0; i < 10; i++) {
       get({ agent, host: '127.0.0.1', port }, response => {

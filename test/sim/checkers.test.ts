@@ -281,7 +281,8 @@ describe('the checker of fresh reads', () => {
     const clock = { ms: 1_000 }
     const fresh = new FreshReads(() => clock.ms)
     fresh.exists(1)
-    const [{ order }, during] = [fresh.now(), fresh.now()]
+    const { order } = fresh.now()
+    const during = fresh.now()
     fresh.changed(['k'], 'a delete', order)
     const readAt = (ms: number, value = 1) => {
       clock.ms = ms
@@ -437,8 +438,15 @@ describe('the checkers of joins and leaves', () => {
 describe('the checkers of loads', () => {
   const read = { kind: 'get', cache: 'loaded', key: 'k' } as const
   const originCall = (beganMs: number): OriginCall => ({
-    ...{ number: 1, key: 'k', member: 1, askedMs: beganMs, beganMs },
-    ...{ isLeased: false, endedMs: Number.POSITIVE_INFINITY, ok: false, aborted: false }
+    number: 1,
+    key: 'k',
+    member: 1,
+    askedMs: beganMs,
+    beganMs,
+    isLeased: false,
+    endedMs: Number.POSITIVE_INFINITY,
+    ok: false,
+    aborted: false
   })
 
   it('object to a second load while somebody waits for the first', () => {

@@ -128,7 +128,9 @@ class DepartureHistory implements History {
       faultAfterMs: this.#random.integer(this.#pick([50, 500, 4_000])) - this.#pick([10, 200]),
       faultMs: Math.round(FAULT_MS_MIN * (FAULT_MS_MAX / FAULT_MS_MIN) ** this.#random.float()),
       hasClient: this.#pick([true, false]),
-      ...{ deploy, atOnce: this.#pick([1, 2, 6]), hasRegion: this.#pick([true, false, false]) },
+      deploy,
+      atOnce: this.#pick([1, 2, 6]),
+      hasRegion: this.#pick([true, false, false]),
       leaveFault: this.#pick(['none', 'stall', 'lostLink', 'cut', 'cutAndLost']),
       ...knobs
     }
@@ -139,7 +141,9 @@ class DepartureHistory implements History {
     this.#callers = new Set(times(deploy === 'none' ? this.#last : members, index => index))
     this.#far = times(hasRegion ? FAR_MEMBERS : 0, i => near + i)
     this.#t = cluster(near + this.#far.length, {
-      ...{ seed, newIds: true, faults: { betweenRegionsMs: 40 } },
+      seed,
+      newIds: true,
+      faults: { betweenRegionsMs: 40 },
       start: member => declare(member, () => this.#t.sleep(ORIGIN_MS)),
       options: index => ({
         ...(index === 0 && hasClient && { weight: 0 }),
@@ -237,7 +241,9 @@ class DepartureHistory implements History {
   }
 
   async #depart(): Promise<void> {
-    const [t, last, { departure, isReplaced }] = [this.#t, this.#last, this.#knobs]
+    const t = this.#t
+    const last = this.#last
+    const { departure, isReplaced } = this.#knobs
     if (departure === 'hang') {
       t.pause(last)
       return t.sleep(2_000 + this.#random.integer(4_000)).then(() => t.resume(last))
@@ -249,7 +255,8 @@ class DepartureHistory implements History {
   }
 
   async #leave(index: number): Promise<void> {
-    const [t, leaver] = [this.#t, mesh(this.#t, index)]
+    const t = this.#t
+    const leaver = mesh(this.#t, index)
     const keys = keysOf(t, index, FOLLOWED_KEYS, { cache: 'followed', by: index })
     const followed = keys.map(key => this.#follow(key, () => leaver.state !== 'left'))
     const [{ remaining }] = await Promise.all([leaver.leave(), this.#disturbLeaver(index), ...followed])
@@ -259,7 +266,8 @@ class DepartureHistory implements History {
   /** Writes and reads the key in turns. A backup may answer with an older value, but never to the member that wrote. */
   async #follow(key: string, goesOn: () => boolean): Promise<void> {
     const writeAndRead: Call = async member => {
-      const [cache, written] = [member.cache<number>('followed'), this.#t.now]
+      const cache = member.cache<number>('followed')
+      const written = this.#t.now
       await cache.set(key, written)
       const read = await (this.#random.float() < 0.5 ? cache.get(key) : cache.update(key, old => old ?? 0))
       if (read === undefined || read < written) this.#broke('reads go forward', `${key} is ${read} after ${written}`)
@@ -268,7 +276,8 @@ class DepartureHistory implements History {
   }
 
   async #disturbLeaver(index: number): Promise<void> {
-    const [t, { leaveFault, faultMs }] = [this.#t, this.#knobs]
+    const t = this.#t
+    const { leaveFault, faultMs } = this.#knobs
     while (!t.partsOf(index).topology.isLeaving() && mesh(t, index).state !== 'left') await t.sleep(1)
     await t.sleep(this.#random.integer(this.#pick([1, 10])))
     const other = this.#pick([...this.#callers])
@@ -281,7 +290,8 @@ class DepartureHistory implements History {
   }
 
   async #disturb(): Promise<void> {
-    const [t, { fault, faultMs }] = [this.#t, this.#knobs]
+    const t = this.#t
+    const { fault, faultMs } = this.#knobs
     const one = this.#random.integer(this.#last)
     const other = (one + 1 + this.#random.integer(this.#last - 1)) % this.#last
     if (fault === 'lostLink') return t.disconnect(one, other)
@@ -315,7 +325,8 @@ class DepartureHistory implements History {
   }
 
   async #push(member: Mesh): Promise<void> {
-    const [key, item] = [this.#pick(LISTS), `item-${this.#calls.length}`]
+    const key = this.#pick(LISTS)
+    const item = `item-${this.#calls.length}`
     this.#pushed.get(key)?.push(item)
     await listsOf(member).apply(key, 'RPUSH', item)
   }
@@ -338,7 +349,10 @@ class DepartureHistory implements History {
   }
 
   #call(name: string, call: Call, callers: readonly number[] = [...this.#callers]): Promise<unknown> | undefined {
-    const [t, index, key, beganMs] = [this.#t, this.#pick(callers), this.#pick(KEYS), this.#t.now]
+    const t = this.#t
+    const index = this.#pick(callers)
+    const key = this.#pick(KEYS)
+    const beganMs = this.#t.now
     if (!t.canReach(index, index)) return undefined
     const what = (): string => `the ${name} of ${key} by member ${index} from ${beganMs} to ${t.now}`
     const slowMs = GRACEFUL_CALL_MS_MAX + (this.#knobs.leaveFault === 'none' ? 0 : 2 * this.#knobs.faultMs)

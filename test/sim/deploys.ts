@@ -156,11 +156,9 @@ class DeployHistory implements History {
 
   #nextRelease(): Release {
     const { backupCounts, versions, switchesPersist } = this.#knobs
-    const [backups, version, persist] = [
-      this.#pick(backupCounts),
-      this.#pick(VERSIONS),
-      this.#pick([true, true, false])
-    ]
+    const backups = this.#pick(backupCounts)
+    const version = this.#pick(VERSIONS)
+    const persist = this.#pick([true, true, false])
     return { backups, version: versions ? version : 1, persist: persist || !switchesPersist }
   }
 
@@ -287,7 +285,8 @@ class DeployHistory implements History {
 
   async #call(countMax: number): Promise<void> {
     for (let count = this.#random.integer(countMax + 1); count > 0; count--) {
-      const [row, member] = [this.#pick(this.#rows), this.#pick([...this.#serving])]
+      const row = this.#pick(this.#rows)
+      const member = this.#pick([...this.#serving])
       if (this.#knobs.bulk) await this.#t.until(this.#fillBulk(member))
       await this.#t.until(this.#random.float() < 0.25 ? this.#read(row, member) : this.#change(row, member))
       await this.#t.run(this.#pick([0, 0, 10, 50]))
@@ -304,7 +303,8 @@ class DeployHistory implements History {
     const { version, backups } = this.#releases[member] as Release
     const cache = this.#cacheOf(member)
     const kind = this.#pick(this.#random.float() < 0.05 ? ['tag', 'clear'] : ['set', 'set', 'set', 'delete', 'touch'])
-    const [value, tag] = [++this.#lastValue, this.#pick(TAGS)]
+    const value = ++this.#lastValue
+    const tag = this.#pick(TAGS)
     this.#t.world.note(`client ${member} in version ${version}: ${kind} ${row.key} ${value} ${tag}`)
     if (kind === 'touch') {
       // A shorter TTL makes a new record, with the backups of the caller.

@@ -216,7 +216,8 @@ class FullHistory implements History {
   }
 
   #changeBulk(): Promise<unknown> {
-    const [key, roll] = [`${this.#bulkKeys - this.#random.integer(500)}`, this.#random.float()]
+    const key = `${this.#bulkKeys - this.#random.integer(500)}`
+    const roll = this.#random.float()
     if (roll < 0.03) return this.#bulk().invalidateTag('changed')
     return roll < 0.5 ? this.#bulk().delete(key) : this.#bulk().set(key, this.#bulkValue(), { tags: ['changed'] })
   }

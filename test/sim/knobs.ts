@@ -168,7 +168,10 @@ export function chooseKnobs(random: Pick<Random, 'float' | 'integer'>): Knobs {
 /** Three members with one backup. Clients only read, and nothing goes wrong. */
 export const NO_KNOBS: Knobs = {
   ...chooseKnobs({ float: () => 1, integer: () => 0 }),
-  ...{ members: 3, backups: 1, acks: 1, hosts: 0 }
+  members: 3,
+  backups: 1,
+  acks: 1,
+  hosts: 0
 }
 
 /** More than half of the members. */

@@ -63,7 +63,8 @@ export class LargeMesh {
       return valueAt(key)
     }
     this.t = cluster(size, {
-      ...{ seed, seeds: SEEDS },
+      seed,
+      seeds: SEEDS,
       options: index => ({ zone: `zone-${index % ZONES}` }),
       start: (mesh, index) => {
         mesh.cache('products', { ttl: '1h', load })
@@ -97,7 +98,8 @@ export class LargeMesh {
   /** Resolves when all members agree again, and all values have their backups. */
   async play(event: EventName): Promise<void> {
     const all = Array.from({ length: this.#size }, (_, index) => index)
-    const [victim, zone] = [this.#size - 1, all.filter(index => index % ZONES === ZONES - 1)]
+    const victim = this.#size - 1
+    const zone = all.filter(index => index % ZONES === ZONES - 1)
     switch (event) {
       case 'start':
         return this.#start()

@@ -117,7 +117,8 @@ export class LeaseCalls {
   // ── reads ──
 
   #read(target: Target): void {
-    const [cache, { key }] = [this.#cacheOf(target), target]
+    const cache = this.#cacheOf(target)
+    const { key } = target
     const roll = this.#random.float()
     if (roll < 0.1) this.#judgeRead('getMany', target, KEYS, () => cache.getMany(KEYS))
     else if (roll < 0.25)
@@ -167,7 +168,8 @@ export class LeaseCalls {
     const kind = this.#pick(this.#knobs.changes)
     if (kind === 'set' || kind === 'update') return this.#write(kind, target)
     if (kind === 'refresh') return this.#refresh({ ...target, cache: 'loaded' })
-    const [cache, { key }] = [this.#cacheOf(target), target]
+    const cache = this.#cacheOf(target)
+    const { key } = target
     const soft = this.#knobs.soft && kind !== 'delete' && this.#pick([true, false])
     const isForAll = (kind === 'clear' || kind === 'tag') && this.#pick([true, false])
     const drop = {
@@ -186,11 +188,13 @@ export class LeaseCalls {
 
   /** In a cache with a loader, a write drops the key in the other version (T8). */
   #write(kind: 'set' | 'update', target: Target): Promise<void> {
-    const [cache, { key, member }] = [this.#cacheOf(target), target]
+    const cache = this.#cacheOf(target)
+    const { key, member } = target
     const versions = target.cache === 'loaded' ? [1, 2] : [this.#versionOf(member)]
     const names = versions.map(version => nameOf(target.cache, version, key))
     return this.#call(kind, kind === 'set' ? 'write' : 'other', target, async what => {
-      const [row, { order }] = [this.#newRow(), this.fresh.now()]
+      const row = this.#newRow()
+      const { order } = this.fresh.now()
       await (kind === 'set' ? cache.set(key, row) : cache.update(key, () => row))
       this.fresh.exists(row.id)
       this.fresh.changed(names, what, order)
@@ -215,7 +219,8 @@ export class LeaseCalls {
   async #call(method: string, kind: EndedCall['kind'], target: Target, work: (what: string) => Promise<unknown>) {
     const { member, cache, key } = target
     const what = `${method} ${cache}/${key} by member ${member}`
-    const [process, beganMs] = [mesh(this.#t, member), this.#t.now]
+    const process = mesh(this.#t, member)
+    const beganMs = this.#t.now
     this.count++
     this.open.set(process, (this.open.get(process) ?? 0) + 1)
     let error: Error | undefined

@@ -146,7 +146,8 @@ class LeaseHistory implements History {
 
   get summary(): History['summary'] {
     const { steps, lastEvents } = this.#t.world
-    const [knobs, { count, loads }] = [JSON.stringify(this.#knobs), this.#calls]
+    const knobs = JSON.stringify(this.#knobs)
+    const { count, loads } = this.#calls
     return { traceHash: this.#t.traceHash, steps, lastEvents, calls: count, originCalls: loads, knobs }
   }
 
@@ -278,7 +279,9 @@ class LeaseHistory implements History {
 
   /** The member reads as soon as it wakes, before it has seen any message or timer. */
   async #freeze(withClocks: boolean): Promise<void> {
-    const [t, victim, beganMs] = [this.#t, this.#victim, this.#t.now]
+    const t = this.#t
+    const victim = this.#victim
+    const beganMs = this.#t.now
     const wasCaller = this.#calls.callers.delete(victim)
     t.pause(victim, { withClocks })
     await this.#callFor(this.#knobs.frozenMs)

@@ -27,7 +27,9 @@ export class Ledger {
   declare(mesh: Mesh, backups: number): void {
     for (const cache of CACHES)
       mesh.cache<number[] | undefined, string>(cache, {
-        ...{ ttl: '1h', backups, writeBehind: cache === 'drafts' },
+        ttl: '1h',
+        backups,
+        writeBehind: cache === 'drafts',
         load: key => this.#after(WORK_MS_MAX, this.rows.get(nameOf({ cache, key }))),
         writer: async (key, list) =>
           void this.rows.set(nameOf({ cache, key }), await this.#after(WRITER_MS_MAX, list ?? []))

@@ -118,7 +118,9 @@ export class Losses {
    * `backups` had it. `sinceMs` is the begin of the call, because the reply may arrive after all replicas are lost.
    */
   mayHaveLost({ sinceMs, untilMs, acked, backups }: AckedChange): boolean {
-    let [windowMs, allowed, lost] = [sinceMs, acked, 0]
+    let windowMs = sinceMs
+    let allowed = acked
+    let lost = 0
     for (const { atMs, members, hosts } of this.#losses) {
       if (atMs < sinceMs || atMs > untilMs) continue
       const [inSyncMs, liveCount] = this.#lastInSyncBefore(atMs)

@@ -199,6 +199,8 @@ const options = { knobs: parseKnobs(args.knobs ?? '{}') }
 if (process.send !== undefined) process.on('message', async (seed: number) => process.send?.(await judge(seed)))
 else if (args.seed !== undefined) process.exitCode = await replay(wholeNumber('seed', args.seed))
 else {
-  const [seeds, from, jobs] = [args.seeds ?? '200', args.from ?? '1', args.jobs ?? '1']
+  const seeds = args.seeds ?? '200'
+  const from = args.from ?? '1'
+  const jobs = args.jobs ?? '1'
   process.exitCode = await runMany(wholeNumber('seeds', seeds), wholeNumber('from', from), wholeNumber('jobs', jobs))
 }

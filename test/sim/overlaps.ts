@@ -96,7 +96,9 @@ class OverlapHistory implements History {
   }
 
   async #replaceAll(generation: number): Promise<void> {
-    const [t, old, end] = [this.#t, this.#members, this.#pick(this.#knobs.ends)]
+    const t = this.#t
+    const old = this.#members
+    const end = this.#pick(this.#knobs.ends)
     this.#members = times(this.#pick(this.#knobs.sizes), i => (generation % 2) * SIZE_MAX + i)
     t.world.note(`generation ${generation}: ${this.#members} replace ${old}, ${end}`)
     if (end === 'killed') for (const index of old) t.crash(index)
@@ -115,7 +117,8 @@ class OverlapHistory implements History {
   }
 
   async #leave(index: number): Promise<void> {
-    const [t, member] = [this.#t, mesh(this.#t, index)]
+    const t = this.#t
+    const member = mesh(this.#t, index)
     const loadMs = this.#pick([0, 0, 0, SLOW_LOAD_MS])
     const load = member.cache('slow', { ttl: '1s' }).getOrSet(member.id, () => t.sleep(loadMs).then(() => 'row'))
     await t.sleep(5 + this.#random.float() * 5)
@@ -154,7 +157,8 @@ class OverlapHistory implements History {
     this.#calls++
     const found = await this.#cacheOf(index).getMany(KEYS)
     for (const [at, key] of KEYS.entries()) {
-      const [value, expected] = [found[at], this.#values.get(key)]
+      const value = found[at]
+      const expected = this.#values.get(key)
       if (value === expected || (value === undefined && mayMiss)) continue
       throw new Violation(
         value === undefined ? 'a deploy loses nothing' : 'no old value comes back',

@@ -21,7 +21,8 @@ export class RegionDrafts {
   }
 
   async add(region: number, index: number): Promise<void> {
-    const [cache, key] = [mesh(this.#t, index).cache(`drafts${region}`), `d${this.#count++}`]
+    const cache = mesh(this.#t, index).cache(`drafts${region}`)
+    const key = `d${this.#count++}`
     const written = cache.invalidateTag(key).then(() => cache.set(key, 'here', { tags: [key] }))
     // Errors are expected while members crash.
     await this.#t.until(orOurError(written.then(() => this.#confirmed.push({ region, index, key }))))

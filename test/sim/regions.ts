@@ -81,7 +81,10 @@ class RegionHistory implements History {
       mode: chosen.integer(4) === 2 ? 'fetch' : 'invalidate',
       files: this.#ends.float() < 0.5,
       loss: chosen.float() < 0.3,
-      ...{ rounds: 4, beginsCalm: true, ends: 0.6, ...knobs }
+      rounds: 4,
+      beginsCalm: true,
+      ends: 0.6,
+      ...knobs
     }
     // Three regions would meet a known limit (README.md).
     this.#knobs = { floods: drawn.regions === 2 && seed % 3 > 0, ...drawn }
@@ -234,7 +237,8 @@ class RegionHistory implements History {
 
   async #makeFault(): Promise<void> {
     if (this.#knobs.floods && this.#random.float() < 0.15) return this.#flood()
-    const [a, b] = [this.#random.integer(this.#knobs.regions), this.#random.integer(this.#knobs.regions)]
+    const a = this.#random.integer(this.#knobs.regions)
+    const b = this.#random.integer(this.#knobs.regions)
     await this.#pick([
       () => a !== b && this.#t.cut(membersOf(a), membersOf(b)),
       () => a !== b && this.#t.cutOneWay(membersOf(a), membersOf(b)),

@@ -288,7 +288,8 @@ class Simulation {
   }
 
   #allCheckers(): Checker[] {
-    const [history, knobs] = [this.#history, this.#knobs]
+    const history = this.#history
+    const knobs = this.#knobs
     return [
       viewsConverge(),
       membershipIsCorrect(history),

@@ -12,7 +12,12 @@ import { Losses, type Period } from './losses.ts'
 
 const ORIGIN = { failingOrigin: false, downOrigin: false, slowOrigin: false }
 const FAILED: ClientCall = {
-  ...{ kind: 'get', cache: 'pages', key: 'k', member: 0, beganMs: 100, endedMs: 200 },
+  kind: 'get',
+  cache: 'pages',
+  key: 'k',
+  member: 0,
+  beganMs: 100,
+  endedMs: 200,
   failed: 'ERR_MESH_TIMEOUT'
 }
 

@@ -72,7 +72,8 @@ class ShutdownHistory implements History {
   }
 
   async play(): Promise<void> {
-    const [t, { size, successors }] = [this.#t, this.#knobs]
+    const t = this.#t
+    const { size, successors } = this.#knobs
     const later = times(successors, i => size + i)
     for (const index of later) t.crash(index)
     await t.run('5s')
@@ -100,7 +101,9 @@ class ShutdownHistory implements History {
     const failed: unknown[] = []
     let confirmed: unknown
     for (; this.#serving.length > 0; await this.#sleepUpTo(10)) {
-      const [index, write, number] = [this.#pick(this.#serving), this.#pick(WRITES), ++this.#calls]
+      const index = this.#pick(this.#serving)
+      const write = this.#pick(WRITES)
+      const number = ++this.#calls
       const calls = {
         set: () => this.#cacheOf(index, 'plain').set(key, number, { tags: [key] }),
         delete: () => this.#cacheOf(index, 'plain').delete(key),
@@ -130,7 +133,8 @@ class ShutdownHistory implements History {
   }
 
   async #leave(index: number): Promise<void> {
-    const [t, member] = [this.#t, mesh(this.#t, index)]
+    const t = this.#t
+    const member = mesh(this.#t, index)
     const loadMs = this.#pick([0, SLOW_LOAD_MS])
     const load = member.cache('slow', { ttl: '1s' }).getOrSet(member.id, () => t.sleep(loadMs).then(() => 'row'))
     await t.sleep(WRITES_BEFORE_MS + this.#random.float() * this.#knobs.leaveSpanMs)

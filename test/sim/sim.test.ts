@@ -21,9 +21,21 @@ import { expectFound } from './planted.ts'
 import { runSeed } from './run.ts'
 
 const ONLY_JOINS_AND_LEAVES: Partial<Knobs> = {
-  ...{ crash: false, split: false, oneWay: false, pause: false, loss: false },
-  ...{ powerLoss: false, brokenPaths: false, slowLoops: false, lostLinks: false, lateWrites: false },
-  ...{ stoppedClocks: false, lostMinute: false, wrongClocks: false, pressure: false, stalls: false }
+  crash: false,
+  split: false,
+  oneWay: false,
+  pause: false,
+  loss: false,
+  powerLoss: false,
+  brokenPaths: false,
+  slowLoops: false,
+  lostLinks: false,
+  lateWrites: false,
+  stoppedClocks: false,
+  lostMinute: false,
+  wrongClocks: false,
+  pressure: false,
+  stalls: false
 }
 
 describe('the simulator', () => {
@@ -48,7 +60,8 @@ describe('the simulator', () => {
   })
 
   it('replays a seed event by event', async () => {
-    const [first, second] = [await runSeed(1), await runSeed(1)]
+    const first = await runSeed(1)
+    const second = await runSeed(1)
     expect(second.traceHash).toBe(first.traceHash)
     expect(second.steps).toBe(first.steps)
     expect(first.calls).toBeGreaterThan(50)

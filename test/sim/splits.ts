@@ -140,7 +140,8 @@ class SplitHistory implements History {
     const { longSplits, shortLives } = this.#knobs
     for (let changes = this.#random.integer(12); changes > 0; changes--) {
       const key = this.#pick(this.#keys)
-      const [cache, all] = [this.#cache(key), this.#keys.filter(other => other.cache === key.cache)]
+      const cache = this.#cache(key)
+      const all = this.#keys.filter(other => other.cache === key.cache)
       if (shortLives && this.#oneIn(4)) await this.#change([key], undefined, this.#setAndEnd(key))
       else if (!this.#oneIn(3)) await this.#change([key], this.#calls, cache.set(key.key, this.#calls))
       else if (!longSplits && this.#oneIn(6)) await this.#change(all, undefined, cache.clear())
@@ -149,7 +150,8 @@ class SplitHistory implements History {
   }
 
   async #setAndEnd(key: Key): Promise<void> {
-    const [cache, tag] = [this.#cache(key), `tag${this.#calls}`]
+    const cache = this.#cache(key)
+    const tag = `tag${this.#calls}`
     if (this.#knobs.longSplits || !this.#oneIn(3)) return void (await cache.set(key.key, this.#calls, { ttl: '1s' }))
     await cache.set(key.key, this.#calls, { tags: [tag] })
     await cache.invalidateTag(tag)

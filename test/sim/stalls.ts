@@ -67,7 +67,8 @@ class StallHistory implements History {
 
   async play(): Promise<void> {
     const count = this.#knobs.stalled
-    const [stalled, awake] = [this.#members.slice(0, count), this.#members.slice(count)]
+    const stalled = this.#members.slice(0, count)
+    const awake = this.#members.slice(count)
     await this.#t.run('3s')
     // The other half of the lists begins during the stall.
     await this.#add(this.#members, KEYS.slice(KEYS.length / 2), true)
@@ -112,7 +113,8 @@ class StallHistory implements History {
 
   /** The last member of a side stays. A process that starts alone hears of no loss. */
   async #disturb(side: readonly number[]): Promise<void> {
-    const [{ next }, index] = [this.#knobs, this.#pick(side)]
+    const { next } = this.#knobs
+    const index = this.#pick(side)
     await this.#t.run(this.#pick(['1s', '5s']))
     if (next === 'nothing' || side.length < 2) return
     if (next === 'restart') this.#t.restart(index)

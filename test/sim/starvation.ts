@@ -31,7 +31,8 @@ export class Starvation {
   /** Resolves after two long waits. Further waits follow until `end`. */
   async begin(): Promise<void> {
     const all = [...this.#cluster.meshes.keys()]
-    const [one, share] = [this.#random.integer(all.length), this.#random.integer(3) / 2]
+    const one = this.#random.integer(all.length)
+    const share = this.#random.integer(3) / 2
     this.#members = all.filter(index => index === one || this.#random.float() < share)
     for (let i = 0; i < 2; i++) {
       await this.#wait(this.#members, this.#between(FIRST_WAIT_MS_MIN, WAIT_MS_MAX), 1)

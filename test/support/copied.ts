@@ -36,7 +36,8 @@ export function withoutStreams(): void {
 
 /** Returns a function that gives the members of a key by rank, as member 0 sees them. */
 export function rankedMembers(t: Cluster): (key: Key) => number[] {
-  const [namespaceSalt, table] = [cacheSaltOf(NAMESPACE, saltOf('sim')), tableOf('sim', mesh(t, 0).members, 4)]
+  const namespaceSalt = cacheSaltOf(NAMESPACE, saltOf('sim'))
+  const table = tableOf('sim', mesh(t, 0).members, 4)
   return key => {
     const ids = table.replicas(partitionOf(encodeKey(key, CACHE), namespaceSalt))
     return ids.map(id => t.meshes.findIndex(member => member.id === id))

@@ -27,7 +27,10 @@ export function fake<T extends object>(given: Partial<NoInfer<T>> = {}): T {
 /** A topology with the given answers. Waiting for a change works, and any other question fails the test. */
 export function fakeTopology(answers: Partial<Topology>, parts: Partial<TopologyDeps> = {}): Topology {
   const topology = new Topology({
-    ...{ self: 'self', mesh: 'm', minMembers: 1, clock: new ManualClock() },
+    self: 'self',
+    mesh: 'm',
+    minMembers: 1,
+    clock: new ManualClock(),
     client: fake(),
     links: fake(),
     membership: fake(),

@@ -48,7 +48,8 @@ export class Recorder {
   }
 
   get log(): Log {
-    const [reads, writes] = [valuesOf(this.#reads), valuesOf(this.#writes)]
+    const reads = valuesOf(this.#reads)
+    const writes = valuesOf(this.#writes)
     return { reads, writes, requestsMs: this.#requestsMs.values, errors: this.#errors }
   }
 }

@@ -46,7 +46,8 @@ const EDITS: readonly Edit[] = [
 
 /** Returns the directory of its programs. */
 export function makeNextRelease(dir: string): string {
-  const [dist, next] = [resolve(PROGRAMS, '../..'), join(dir, 'next')]
+  const dist = resolve(PROGRAMS, '../..')
+  const next = join(dir, 'next')
   for (const part of ['lib', 'test/e2e']) cpSync(join(dist, part), join(next, 'dist', part), { recursive: true })
   cpSync(join(dist, '../package.json'), join(next, 'package.json'))
   symlinkSync(join(dist, '../node_modules'), join(next, 'node_modules'))

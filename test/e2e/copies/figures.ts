@@ -46,8 +46,10 @@ export function rateOf(readings: readonly Reading[]): Rate {
   if (first === -1) return { bytes: 0, tookMs: 0, average: 0, highest: 0 }
   const end = readings.at(-1)?.bytes as number
   const moving = readings.slice(first, readings.findIndex(each => each.bytes === end) + 1)
-  const [from, to] = [moving[0] as Reading, moving.at(-1) as Reading]
-  const [bytes, tookMs] = [to.bytes - from.bytes, to.atMs - from.atMs]
+  const from = moving[0] as Reading
+  const to = moving.at(-1) as Reading
+  const bytes = to.bytes - from.bytes
+  const tookMs = to.atMs - from.atMs
   return { bytes, tookMs, average: (bytes / tookMs) * 1_000, highest: highestOf(moving) }
 }
 

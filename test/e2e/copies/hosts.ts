@@ -75,7 +75,8 @@ export class Hosts {
   }
 
   #plugIn(i: number): void {
-    const [host, port] = [this.#host(i), `port${i}`]
+    const host = this.#host(i)
+    const port = `port${i}`
     ip('netns', 'add', host)
     ip('-n', this.#switch, 'link', 'add', port, 'type', 'veth', 'peer', 'name', 'eth0', 'netns', host)
     ip('-n', this.#switch, 'link', 'set', port, 'master', 'bridge', 'up')

@@ -35,10 +35,8 @@ it('the command says what to do without packages, builds once, and builds again 
 
   expect(await command()).toEqual({ code: 1, output: expect.stringContaining('npm install') })
   mkdirSync(join(clone, 'node_modules', 'typescript'), { recursive: true })
-  const [built, asItWas] = [
-    'arguments: demo\nBuilding cachemesh first. That takes about half a minute.\n',
-    'arguments: demo\n'
-  ]
+  const built = 'arguments: demo\nBuilding cachemesh first. That takes about half a minute.\n'
+  const asItWas = 'arguments: demo\n'
   expect(await command()).toEqual({ code: 0, output: built })
   expect(await command()).toEqual({ code: 0, output: asItWas })
   const later = new Date(Date.now() + 60_000)

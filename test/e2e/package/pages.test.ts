@@ -93,7 +93,11 @@ beforeAll(() => {
     JSON.stringify({
       extends: '../../tsconfig.json',
       compilerOptions: {
-        ...{ rootDir: '.', outDir: 'out', noEmit: false, declaration: false, noUnusedLocals: false },
+        rootDir: '.',
+        outDir: 'out',
+        noEmit: false,
+        declaration: false,
+        noUnusedLocals: false,
         // Inside the project, the name `cachemesh` means the sources.
         paths: {}
       },

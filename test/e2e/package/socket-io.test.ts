@@ -18,7 +18,8 @@ import { Consumer } from './packed.ts'
 
 const REDIS_SERVER = '/usr/bin/redis-server'
 const OWN = 'cachemesh/socket.io'
-const [PUBSUB, STREAMS] = ['@socket.io/redis-adapter', '@socket.io/redis-streams-adapter']
+const PUBSUB = '@socket.io/redis-adapter'
+const STREAMS = '@socket.io/redis-streams-adapter'
 const LARGE_BYTES = 900_000
 const CHAT_PAUSE_MS = 50
 
@@ -88,8 +89,10 @@ async function expectAnswers(servers: readonly ChatServer[]): Promise<void> {
     expect((await server.askServers()).sort()).toEqual(pids.filter(pid => pid !== server.pid))
   }
 
-  const [first, last] = [servers[0] as ChatServer, servers.at(-1) as ChatServer]
-  const [room, end] = [uniqueName(), uniqueName()]
+  const first = servers[0] as ChatServer
+  const last = servers.at(-1) as ChatServer
+  const room = uniqueName()
+  const end = uniqueName()
   await first.call('join', last.client.id, room)
   await until('the client is in the room', async () => (await last.call<number[]>('sockets', room)).length > 0)
   expect(await first.call('sockets', room)).toEqual([last.pid])
@@ -112,7 +115,8 @@ async function untilConnected(servers: readonly ChatServer[]): Promise<void> {
 }
 
 async function expectLargeMessages(servers: readonly ChatServer[]): Promise<void> {
-  const [sender, bytes] = [servers[0] as ChatServer, randomBytes(LARGE_BYTES)]
+  const sender = servers[0] as ChatServer
+  const bytes = randomBytes(LARGE_BYTES)
   const text = bytes.toString('latin1').replace(/[^a-z]/g, '-')
   const isText = (note: unknown): boolean => note === text
   const isBytes = (note: unknown): boolean => Buffer.isBuffer(note) && note.equals(bytes)
@@ -129,7 +133,8 @@ async function expectLargeMessages(servers: readonly ChatServer[]): Promise<void
 async function expectNoLoss(servers: readonly ChatServer[], work: () => Promise<void>): Promise<void> {
   let isWorking = true
   const chat = async (sender: ChatServer): Promise<void> => {
-    const [prefix, sent] = [uniqueName(), [] as string[]]
+    const prefix = uniqueName()
+    const sent = [] as string[]
     while (isWorking) {
       sent.push(`${prefix} ${sent.length}`)
       await sender.call('emit', 'note', sent.at(-1))

@@ -74,7 +74,8 @@ describe('a key filter', () => {
 it('a key filter in a split denies no key whose `add` is confirmed, during the split and after it', async () => {
   const setup = await startMesh(5, { seed: 1362 })
   const { t } = setup
-  const [inMinority, inMajority] = [0, 2]
+  const inMinority = 0
+  const inMajority = 2
   const allMembers = [0, 1, 2, 3, 4]
   await t.until(products(t, 0).keyFilter.fill(times(500, existingKey)))
   t.cut([0, 1], [2, 3, 4])

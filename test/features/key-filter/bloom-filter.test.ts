@@ -50,7 +50,8 @@ describe('a Bloom filter', () => {
         const sides: [PartitionFilter, PartitionFilter] = [UNFILLED, UNFILLED]
         const rows = new Set<string>()
         const confirmed = [new Set<string>(), new Set<string>()]
-        let [nowMs, salt] = [1e6, 1]
+        let nowMs = 1e6
+        let salt = 1
         const heal = (): void => {
           sides[0] = joined(sides[0], sides[1])
           sides[1] = sides[0]
@@ -103,7 +104,8 @@ describe('a Bloom filter', () => {
 
   it('lets through as few crafted keys as others, if their maker knows all keys but not the salt', () => {
     const keys = numbered('product:', 0, PLANNED)
-    const [ours, theirs] = [filled(keys), filled(keys, 0.01, SALT + 1)]
+    const ours = filled(keys)
+    const theirs = filled(keys, 0.01, SALT + 1)
     const crafted = numbered('x', 0, 500_000).filter(key => mayExist(theirs, key))
     expect(crafted.length).toBeGreaterThan(2_000)
     expect(crafted.filter(key => mayExist(ours, key)).length / crafted.length).toBeLessThan(0.02)

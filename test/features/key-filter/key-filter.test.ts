@@ -68,7 +68,8 @@ describe('a key filter', () => {
   it('denies old keys after a new `fill` without them', { tags: ['long'] }, async () => {
     const setup = await startMesh(4)
     const { t } = setup
-    const [oldKeys, newKeys] = [times(1_000, existingKey), times(1_000, i => existingKey(i + 500))]
+    const oldKeys = times(1_000, existingKey)
+    const newKeys = times(1_000, i => existingKey(i + 500))
     await t.until(products(t, 0).keyFilter.fill(oldKeys))
     await t.until(products(t, 3).keyFilter.fill(newKeys))
     for (const index of [0, 1, 2, 3]) {
@@ -281,7 +282,8 @@ describe('a member that is cut off alone denies no key that the others add', () 
 })
 
 describe('a member that starts cut off, and meets the mesh later', () => {
-  const [first, second] = [times(300, i => `first:${i}`), times(300, i => `second:${i}`)]
+  const first = times(300, i => `first:${i}`)
+  const second = times(300, i => `second:${i}`)
 
   /** Member 0 has a filter. Member 1 takes itself for the whole mesh. */
   async function apart(addedBefore: string[], clockAheadMs: number): Promise<Cluster> {

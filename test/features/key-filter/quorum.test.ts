@@ -80,7 +80,8 @@ describe('the quorum of a filter', () => {
   })
 
   it('is a majority in the half with the lowest id', () => {
-    const [half, otherHalf] = [quorumOf('abcd'), quorumOf('abcd')]
+    const half = quorumOf('abcd')
+    const otherHalf = quorumOf('abcd')
     view(half, 'ac', 0, { b: 'dead', d: 'dead' })
     view(otherHalf, 'bd', 0, { a: 'dead', c: 'dead' })
     expect([half.isComplete(60_000), otherHalf.isComplete(60_000)]).toEqual([true, false])

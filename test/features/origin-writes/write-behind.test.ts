@@ -858,7 +858,8 @@ async function wrongValuesAfterChaos(seed: number): Promise<string[]> {
     const cache = products(t, dice.integer(3))
     const key = keys[dice.integer(keys.length)] as string
     const value = `${i} ${'x'.repeat(dice.integer(600))}`
-    const [set, get] = [() => cache.set(key, value), () => cache.get(key)]
+    const set = () => cache.set(key, value)
+    const get = () => cache.get(key)
     const fill = (): Promise<unknown> => cache.set(`filler ${dice.integer(20)}`, 'x'.repeat(500))
     const act = [set, set, get, get, fill, () => cache.delete(key)][dice.integer(6)] as () => Promise<unknown>
     // Some of the calls may fail.

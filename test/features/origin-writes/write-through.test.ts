@@ -107,7 +107,8 @@ describe('write-through', () => {
 
   it('tells a caller with a near entry that its own delete has dropped it', async () => {
     const { t } = await startMesh(1999)
-    const [key, events] = [keyOf(t, 1), [] as unknown[]]
+    const key = keyOf(t, 1)
+    const events = [] as unknown[]
     products(t, 0).on('invalidate', event => void events.push(event))
     await t.until(products(t, 0).set(key, 'a'))
     await t.run('50ms')
@@ -745,7 +746,8 @@ describe('a key that moves during a write-through', () => {
 describe('a member that leaves during a write-through', () => {
   it('finishes its own write, and begins no other', async () => {
     const { t, origin } = await startMesh(2056)
-    const [key, cache] = [keyOf(t, 0), products(t, 1)]
+    const key = keyOf(t, 0)
+    const cache = products(t, 1)
     origin.beforeMs = () => 1_000
     const writing = cache.set(key, 1)
     await t.run('50ms')
@@ -788,7 +790,8 @@ async function wrongValuesAfterChaos(seed: number): Promise<string[]> {
     const cache = products(t, dice.integer(4))
     const key = keys[dice.integer(3)] as string
     const value = ++last
-    const [set, get] = [() => cache.set(key, value), () => cache.get(key)]
+    const set = () => cache.set(key, value)
+    const get = () => cache.get(key)
     const update = (): Promise<unknown> => cache.update(key, () => value)
     const act = [set, set, set, get, get, () => cache.delete(key), update][dice.integer(7)] as () => Promise<unknown>
     // Some of the calls may fail.

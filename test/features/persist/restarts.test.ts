@@ -78,7 +78,8 @@ describe('after all processes were killed', () => {
 
   it('full processes evict nothing if the last one reads its files slowly', { tags: ['long'] }, async () => {
     const t = await onDisks(4, 9380, {}, { memory: '1mb' })
-    const [keys, value] = [times(150, i => `key-${i}`), 'x'.repeat(10_000)]
+    const keys = times(150, i => `key-${i}`)
+    const value = 'x'.repeat(10_000)
     await write(t, value, keys)
     await t.run('1s')
     killAll(t)
@@ -1257,7 +1258,8 @@ it.each([1, 2])(
       member.cache('pages', { ttl: '1h', backups })
     }
     const t = await formed(3, { seed: 9488, start, options: { persist: 'cache' } })
-    const [kept, [deleted = '', tagged = '']] = [NEIGHBOURS.slice(2), NEIGHBOURS]
+    const kept = NEIGHBOURS.slice(2)
+    const [deleted = '', tagged = ''] = NEIGHBOURS
     await write(t, 'old', NEIGHBOURS)
     await t.until(
       mesh(t, 0)
@@ -1330,7 +1332,8 @@ it('the long keys of many evicted records reach a backup and the disk in small f
     times(2_000, i => `${i}`.padEnd(1_000))
   )
   await t.run('2s')
-  const [toDisk, toPeer] = [vi.spyOn(DiskFollower.prototype, 'changes'), vi.spyOn(FrameBuilder.prototype, 'finish')]
+  const toDisk = vi.spyOn(DiskFollower.prototype, 'changes')
+  const toPeer = vi.spyOn(FrameBuilder.prototype, 'finish')
   t.restart(0)
   mesh(t, 0).cache('products', { ttl: '1h', maxBytes: '10kb' })
   await t.run('2s')

@@ -14,7 +14,8 @@ it('later values stay although near caches spread the tombstones by gossip', asy
   await t.run('20s')
   for (const index of t.meshes.keys()) t.slow(index, 5)
   await t.until(Promise.all(pages.map(cache => cache.getMany(times(20, i => `page ${i}`)))))
-  const [cache, keys] = [products(t, 0), times(80, i => `key ${i}`)]
+  const cache = products(t, 0)
+  const keys = times(80, i => `key ${i}`)
   for (const key of keys) {
     void cache.invalidateTag(key).then(() => cache.set(key, 'new', { tags: [key] }))
     await t.run('20ms')

@@ -22,7 +22,9 @@ async function twoRegions(seed: number, tombstoneTtl: '20s' | '1h' = '20s') {
     member.cache('rows', { ...options, load, tags: () => ['all'] })
   }
   const t = await formed(4, {
-    ...{ seed, newIds: true, faults: { betweenRegionsMs: 80 } },
+    seed,
+    newIds: true,
+    faults: { betweenRegionsMs: 80 },
     start: member => void member.on('ready', () => declare(member)),
     options: index => ({
       region: EU.includes(index) ? 'eu' : 'us',

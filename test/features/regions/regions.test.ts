@@ -246,7 +246,8 @@ it('a region with another version of a cache hears of a clear and of an invalida
     start: (member, i) => member.cache('products', { ttl: '1d', version: i + 1, tags: () => ['all'], load: () => row }),
     options: index => ({ region: `r${index}` })
   })
-  const [here, there] = [products(t, 0), products(t, 1)]
+  const here = products(t, 0)
+  const there = products(t, 1)
   for (const clear of [() => here.clear(), () => here.invalidateTag('all')]) {
     await t.until(there.get('p1'))
     row++
@@ -327,7 +328,8 @@ it.each([false, true])(
     await t.until(products(t, 0).setMany(KEYS.map(key => [key, 1])))
     await t.run('6s')
     if (!isBroken) heard.mockRestore()
-    const [before, { topology }] = [sent(), t.partsOf(0)]
+    const before = sent()
+    const { topology } = t.partsOf(0)
     watch(t, mesh(t, 0).leave())
     while (topology.table().partitionsOf(topology.self).length > 0) await t.world.run(0.05)
     if (isBroken) {
@@ -1194,7 +1196,8 @@ describe('regions with copies', () => {
       t.network.faults.betweenRegionsMs = frame.length / 500
       return send(from, link, lane, frame)
     }
-    const [here, there] = [products(t, 0), products(t, 1)]
+    const here = products(t, 0)
+    const there = products(t, 1)
     await t.until(here.setMany(Object.entries({ before: 1, large: new Uint8Array(6_000_000), after: 1 })))
     await t.run('1s')
     expect(await t.until(there.size())).toBe(2)
@@ -1299,7 +1302,8 @@ describe('a region whose processes all exited', () => {
     const t = await withCarts(33, twoAndTwo, { persist: 'cache' })
     await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'old'])))
     await t.run('5s')
-    const [set, deleted] = [KEYS.slice(0, 20), KEYS.slice(20, 40)]
+    const set = KEYS.slice(0, 20)
+    const deleted = KEYS.slice(20, 40)
     const setNew = products(t, 0).setMany(set.map(key => [key, 'new']))
     await t.until(Promise.all([setNew, products(t, 2).deleteMany(deleted)]))
     await t.run(PROPAGATION_MS)

@@ -79,7 +79,8 @@ describe('a region with records of a cache that none of its members has declared
   it('tells the changes of a version that was replaced during a cut', async () => {
     const now = { version: 1, row: 'old' }
     const t = await formed(4, {
-      ...{ seed: 71, options },
+      seed: 71,
+      options,
       start: member => member.cache('products', { ttl: '1d', version: now.version, load: () => now.row })
     })
     await t.until(products(t, 2).get('k'))

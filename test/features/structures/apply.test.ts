@@ -92,7 +92,8 @@ describe('apply', () => {
 
   it('takes the bytes of its arguments as they are at the call', async () => {
     const t = await withProducts(2, 1417)
-    const [key, bytes] = [keyOf(t, 0), Buffer.from('a')]
+    const key = keyOf(t, 0)
+    const bytes = Buffer.from('a')
     const call = stock(t, 1).apply(key, 'SET', bytes)
     bytes.write('b')
     await t.until(call)
@@ -194,7 +195,8 @@ describe('apply', () => {
 
   it('lets no value grow beyond maxValueBytes', async () => {
     const t = await withProducts(2, 1414, { maxValueBytes: '1kb' })
-    const [cache, part] = [stock(t, 1), 'x'.repeat(600)]
+    const cache = stock(t, 1)
+    const part = 'x'.repeat(600)
     await t.until(cache.apply('list', 'RPUSH', part))
     for (const grow of [() => cache.apply('list', 'RPUSH', part), () => cache.apply('text', 'SET', part + part)])
       expect((await errorOf(t, grow())).code).toBe('ERR_MESH_VALUE_TOO_LARGE')
@@ -281,7 +283,8 @@ describe('transaction', () => {
 
 it('a burst of commands that return large values reaches the backup in several messages', async () => {
   const t = await withProducts(2, 1420, {}, { options: { memory: '100mb' } })
-  const [keys, value] = [keysOf(t, 0, 24), 'x'.repeat(900_000)]
+  const keys = keysOf(t, 0, 24)
+  const value = 'x'.repeat(900_000)
   for (const key of keys) await t.until(products(t, 0).set(key, value))
   await t.run('1s')
   const replies = await t.until(Promise.all(keys.map(key => products(t, 0).apply(key, 'GETDEL'))))

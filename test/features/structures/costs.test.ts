@@ -83,7 +83,8 @@ it.each([
   ['it may be stale', { staleIfError: '1m' }]
 ] as const)('the backup gets only the edits of a large hash if %s', async (_, options) => {
   const t = await withProducts(2, 1422, { backupAcks: 1, ...options })
-  const [cache, key] = [products(t, 0), keyOf(t, 0)]
+  const cache = products(t, 0)
+  const key = keyOf(t, 0)
   await t.until(cache.apply(key, 'HSET', ...times(SIZE, i => [i, 'x'.repeat(100)]).flat()))
   const bytes = await bytesSentBy(t, async () => {
     await cache.apply(key, 'EXPIRE', 30)

@@ -41,7 +41,8 @@ describe.each(Object.entries(WAYS))('a delete by %s', (_, remove) => {
 
   it('drops the near copies of the caller and of another holder, which emits the event too', async () => {
     const t = await withProducts(3, 1423)
-    const [key, holders] = [keyOf(t, 1), [products(t, 0), products(t, 2)]]
+    const key = keyOf(t, 1)
+    const holders = [products(t, 0), products(t, 2)]
     await t.until(products(t, 1).set(key, 1))
     await t.run('1s')
     await t.until(Promise.all(holders.map(holder => holder.get(key))))

@@ -40,7 +40,9 @@ describe('a HyperLogLog', () => {
   })
 
   it('is the same whether its elements were added or merged', () => {
-    const [small, large, both] = [sketchOf(visitors(500)), sketchOf(visitors(5_000, 200)), sketchOf(visitors(5_200))]
+    const small = sketchOf(visitors(500))
+    const large = sketchOf(visitors(5_000, 200))
+    const both = sketchOf(visitors(5_200))
     expect(run('PFMERGE', small, [large]).change).toEqual({ value: both, lifetime: 'kept' })
     expect(run('PFADD', large, visitors(500)).change).toEqual({ value: both, lifetime: 'kept' })
     expect(countOf(small, large)).toBe(countOf(both))

@@ -93,7 +93,8 @@ it('replies that wait for a slow backup get capacity too', { tags: ['long'] }, a
     { maxValueBytes: '2mb' },
     { options: index => ({ weight: Math.min(index, 1), memory: '400mb' }) }
   )
-  const [cache, keys] = [products(t, 0), keysOf(t, 1, 80)]
+  const cache = products(t, 0)
+  const keys = keysOf(t, 1, 80)
   // A smaller reply would travel to the backup with its record, and so be confirmed alone.
   const huge = Buffer.concat([LARGE, LARGE])
   await t.until(cache.setMany(keys.map(key => [key, huge])))

@@ -101,7 +101,8 @@ it.each([
   ['values with many small parts', 20, 60_000]
 ])('does not keep all of %s decoded', (_, count, parts) => {
   const values = new LiveValues()
-  const [live, bytes] = [{ value: Array(parts).fill(Buffer.of(1)) }, new Uint8Array(3 * parts)]
+  const live = { value: Array(parts).fill(Buffer.of(1)) }
+  const bytes = new Uint8Array(3 * parts)
   const placeOf = (i: number) => ({ namespace: 'lists', key: String(i), stamp: 1 })
   for (let i = 1; i <= count; i++) values.keep(placeOf(i), 1, live, bytes)
   expect([1, count].map(i => values.take(placeOf(i)) === live)).toEqual([false, true])

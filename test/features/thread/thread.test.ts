@@ -11,7 +11,8 @@ import { formed, keyOf, keysOf, mesh, times } from '../../support/scenario.ts'
 
 const PROCESSES = 3
 /** The members of process 0. Each process has two, in this order. */
-const [APPLICATION, THREAD] = [0, 1]
+const APPLICATION = 0
+const THREAD = 1
 
 interface Calls {
   /** Which application has called the origin for which key. */

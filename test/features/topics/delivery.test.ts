@@ -181,7 +181,8 @@ describe('a gap is reported without a later message', () => {
 
   it('for the topic whose oldest messages a full backlog has dropped', LONG, async () => {
     const { t, heard } = await listening(2, { seed: 13 })
-    const [other, warnings] = [listen(t, 1, 'other'), [] as string[]]
+    const other = listen(t, 1, 'other')
+    const warnings = [] as string[]
     await t.run(50)
     mesh(t, 0).on('warning', ({ code }) => warnings.push(code))
     for (const i of numbers(100)) topic(t, 0).publish([i])

@@ -68,7 +68,8 @@ describe('a published message', () => {
 
   it('reaches only listeners of its topic, and in order', async () => {
     const t = await formed(2, { seed: 7003 })
-    const [prices, orders] = [await listenInAll(t, 'prices'), await listenInAll(t, 'orders')]
+    const prices = await listenInAll(t, 'prices')
+    const orders = await listenInAll(t, 'orders')
     for (const i of times(5, i => i)) {
       topic(t, 0, 'prices').publish(i)
       topic(t, 0, 'orders').publish(`order ${i}`)
@@ -121,7 +122,8 @@ describe('a publisher', () => {
 
   it('also gets ERR_MESH_LEFT from an older handle', async () => {
     const t = await formed(1, { seed: 7010 })
-    const [prices, received] = [topic(t, 0), [] as unknown[]]
+    const prices = topic(t, 0)
+    const received = [] as unknown[]
     const stop = prices.on(message => received.push(message))
     await t.until(mesh(t, 0).leave())
     expect(codeOf(() => prices.publish(1))).toBe('ERR_MESH_LEFT')

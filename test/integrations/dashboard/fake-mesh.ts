@@ -28,8 +28,14 @@ export function reportOf(pid: number, counts: Counts = {}): MemberStats {
   return {
     member: `id${pid}`,
     stats: {
-      ...{ primaryPartitions: 100, records: 10, memoryBytes: 1_000, memoryLimitBytes: 5_000 },
-      ...{ partitionsToFetch: 0, nearRefillsPending: 0, recordsPulledTotal: 0, ...stats }
+      primaryPartitions: 100,
+      records: 10,
+      memoryBytes: 1_000,
+      memoryLimitBytes: 5_000,
+      partitionsToFetch: 0,
+      nearRefillsPending: 0,
+      recordsPulledTotal: 0,
+      ...stats
     },
     caches: { products: { hasLoader, reads: { ...NO_READS, ...reads }, loads: { miss: results }, ...COSTS } },
     calls: { read: { buckets: readBuckets } },

@@ -3,7 +3,8 @@ import type { CacheStats } from '../../../lib/index.ts'
 import { Tallies } from '../../../lib/integrations/dashboard/sample.ts'
 import { memberOf, reportOf } from './fake-mesh.ts'
 
-const [one, two] = [memberOf(1), memberOf(2)]
+const one = memberOf(1)
+const two = memberOf(2)
 
 describe('a sample', () => {
   it('counts the reads that did not call the origin, also those that shared a load', () => {

@@ -49,7 +49,8 @@ async function fault(world: World, kind: string, index: number, pass: (ms: numbe
 
 it.each([1, 2, 3])('keeps the guarantees of locks and ticks (seed %i)', { tags: ['long'] }, async seed => {
   const world = await World.of(3, { ttl: '2s' }, { seed })
-  const [judge, random] = [new Judge(), seededRandom(seed)]
+  const judge = new Judge()
+  const random = seededRandom(seed)
   const work = (lease: Lease): Promise<void> => {
     judge.granted(lease)
     return sleep(random.integer(3_000))

@@ -173,7 +173,8 @@ it.each([
   async (command, [fill, ...items]) => {
     await cache.apply('jobs', fill, ...items)
     const before = await cache.get('jobs')
-    const [run, dismiss] = [vi.spyOn(Waiters.prototype, 'run'), vi.spyOn(Waiters.prototype, 'dismiss')]
+    const run = vi.spyOn(Waiters.prototype, 'run')
+    const dismiss = vi.spyOn(Waiters.prototype, 'dismiss')
     const socket = connect(server.address).resume()
     vi.mocked(prototype.apply).mockImplementationOnce(async (...given) => {
       const popped = await apply.call(cache, ...given)

@@ -52,7 +52,8 @@ describe('WAIT', () => {
 
   it('tells each client once that a crash may have lost its writes', async () => {
     const { t, connect } = await serverOfThree(2)
-    const [writer, other] = [connect(), connect()]
+    const writer = connect()
+    const other = connect()
     t.cut([1], [2])
     await writer(`MSET ${PAIRS}`)
     t.crash(1)
@@ -67,7 +68,8 @@ describe('WAIT', () => {
 describe('RENAME', () => {
   it('gives the value to one of two clients', async () => {
     const { t, connect } = await serverOfThree(4)
-    const [here, there] = [connect(), serverAt(t, 1)()]
+    const here = connect()
+    const there = serverAt(t, 1)()
     await here('SET job 1')
     const replies = await t.until(Promise.all([here.begin('RENAME job a'), there.begin('RENAME job b')]))
     expect(replies.filter(reply => reply === OK)).toHaveLength(1)
@@ -76,7 +78,8 @@ describe('RENAME', () => {
 
   it('takes each count of a busy counter once', async () => {
     const { t, connect } = await serverOfThree(5)
-    const [drain, count] = [connect(), serverAt(t, 2)()]
+    const drain = connect()
+    const count = serverAt(t, 2)()
     const [key] = keysHeldBy(t, 1, 1)
     for (let i = 0; i < 100; i++) void t.sleep(3 * i).then(() => count.begin(`INCR ${key}`))
     let sum = 0
@@ -90,7 +93,8 @@ describe('RENAME', () => {
   it('keeps the old name if the primary of the new one does not answer', async () => {
     const t = await formed(3, { seed: 9, options: () => ({ timeout: '1s' }) })
     const send = serverAt(t, 0)()
-    const [[source], [target]] = [keysHeldBy(t, 1, 0, 1), keysHeldBy(t, 1, 2)]
+    const [source] = keysHeldBy(t, 1, 0, 1)
+    const [target] = keysHeldBy(t, 1, 2)
     await send(`SET ${source} 1`)
     t.losePower(2)
     expect(await send(`RENAME ${source} ${target}`)).toBeInstanceOf(Refusal)
@@ -99,7 +103,8 @@ describe('RENAME', () => {
 
   it('with NX loses no item, whenever others write both keys', async () => {
     const { t, connect } = await serverOfThree(10)
-    const [send, other] = [connect(), serverAt(t, 2)()]
+    const send = connect()
+    const other = serverAt(t, 2)()
     const [source, target] = keysHeldBy(t, 2, 1)
     for (let ms = 0; ms < 5; ms += 0.1) {
       await send(`DEL ${source} ${target}`)
@@ -112,7 +117,8 @@ describe('RENAME', () => {
 
   it('keeps the old name if the new one is refused, or another client takes it first', async () => {
     const { t, connect } = await serverOfThree(6)
-    const [one, other] = [connect(), connect()]
+    const one = connect()
+    const other = connect()
     await one('MSET a 1 b 2')
     expect(await one(`RENAME a ${'x'.repeat(9_000)}`)).toBeInstanceOf(Refusal)
     const replies = await t.until(Promise.all([one.begin('RENAMENX a c'), other.begin('RENAMENX b c')]))
@@ -123,7 +129,8 @@ describe('RENAME', () => {
 it('SMOVE goes on if the backup of its source is late', async () => {
   const t = await formed(3, { seed: 7, options: () => ({ timeout: '1s' }) })
   const send = serverAt(t, 0, { backupAcks: 1 })()
-  const [[source], [target]] = [keysHeldBy(t, 1, 1, 2), keysHeldBy(t, 1, 0, 1)]
+  const [source] = keysHeldBy(t, 1, 1, 2)
+  const [target] = keysHeldBy(t, 1, 0, 1)
   await send(`SADD ${source} ada bob`)
   t.pause(2)
   await send(`SMOVE ${source} ${target} ada`)

@@ -19,7 +19,8 @@ it('few large reads of several keys run at a time, and refused ones block no oth
   await cache.set('k', Buffer.alloc(600_000))
   stopTimers()
   const getMany = cache.getMany.bind(cache)
-  let [running, most] = [0, 0]
+  let running = 0
+  let most = 0
   vi.spyOn(cache, 'getMany').mockImplementation((keys, options) => {
     if (Number(options?.maxBytes) < 15 * MB) return getMany(keys, options)
     most = Math.max(most, ++running)

@@ -201,7 +201,8 @@ describe('a client', () => {
     await redis.mset(...names.flatMap(name => [name, '']))
     const other = new Redis((await opened({ path: join(folder, 'other.sock') })).address)
     const found: string[] = []
-    let [cursor, pages] = ['0', 0]
+    let cursor = '0'
+    let pages = 0
     do {
       const [next, keys] = await (pages++ % 2 === 0 ? redis : other).scan(cursor, 'MATCH', 'page:*')
       found.push(...keys)
@@ -288,7 +289,8 @@ describe('a client that asks for too much', () => {
 describe('the server', () => {
   it('lets only its user in, and replaces the socket file of a crashed process', async () => {
     expect(statSync(server.address).mode & 0o777).toBe(0o600)
-    const [path, stale] = [join(folder, 'first.sock'), join(folder, 'stale.sock')]
+    const path = join(folder, 'first.sock')
+    const stale = join(folder, 'stale.sock')
     const first = await opened({ path })
     await expect(serveRedis(mesh, { path })).rejects.toThrow(/cannot listen on .*first\.sock: .*EADDRINUSE/)
     // The second name of the file stays when the first server closes.

@@ -115,7 +115,8 @@ it('a pipeline joins its sets one command after the other', async () => {
 it('a pipeline copies and renames one value after the other', async () => {
   const cache = mesh.cache<unknown>('redis')
   await redis.mset('c1', 'a', 'c2', 'b', 'c3', 'c')
-  const [reads, writes] = [vi.spyOn(cache, 'getEntry'), vi.spyOn(cache, 'set')]
+  const reads = vi.spyOn(cache, 'getEntry')
+  const writes = vi.spyOn(cache, 'set')
   onTestFinished(() => void vi.restoreAllMocks())
   await redis.pipeline().copy('c1', 'd1', 'REPLACE').rename('c2', 'd2').copy('c3', 'd3', 'REPLACE').exec()
   const order = reads.mock.invocationCallOrder.flatMap((read, i) => [
@@ -126,7 +127,8 @@ it('a pipeline copies and renames one value after the other', async () => {
 })
 
 it('a difference does not look for each member in each empty set', () => {
-  const [first, empty] = [new Map(Object.entries({ ada: 1, bob: 1 })), new Map<string, number>()]
+  const first = new Map(Object.entries({ ada: 1, bob: 1 }))
+  const empty = new Map<string, number>()
   const lookups = vi.spyOn(empty, 'has')
   expect(subtract([first, empty, empty], Math.max)).toEqual(first)
   expect(lookups).not.toHaveBeenCalled()

@@ -20,8 +20,13 @@ beforeEach(async () => {
 function send(command: string, takesMs: number, isUnauthenticated = false): void {
   const received: string[] = []
   const conversation: Conversation<string, string> = {
-    ...{ isOver: false, hasQuietCommands: false, heldBytes: 0, isUnauthenticated },
-    ...{ useOf: () => undefined, refusalOf: String, bytesIn: () => 0 },
+    isOver: false,
+    hasQuietCommands: false,
+    heldBytes: 0,
+    isUnauthenticated,
+    useOf: () => undefined,
+    refusalOf: String,
+    bytesIn: () => 0,
     receive: piece => received.push(`${piece}`),
     next: () => received.shift(),
     run(name) {

@@ -23,7 +23,8 @@ it('cuts off only the client that holds the most, and only beyond the limit', ()
   const backlog = new Backlog()
   const cut: string[] = []
   const clientOf = (name: string) => ({ unreadBytes: 0, isSubscriber: false, cutOff: () => void cut.push(name) })
-  const [large, small] = [clientOf('large'), clientOf('small')]
+  const large = clientOf('large')
+  const small = clientOf('small')
   backlog.holds(large, 200 * MB)
   for (const bytes of [40 * MB, 50 * MB]) backlog.holds(small, bytes)
   expect(cut).toEqual([])

@@ -14,7 +14,8 @@ const client = (remotePort: number): Socket => Object.assign(new PassThrough(), 
 
 it('a client without the password is cut off in time, however much it says', () => {
   const unauthenticated = new UnauthenticatedClients()
-  const [anonymous, authenticated] = [client(1), client(2)]
+  const anonymous = client(1)
+  const authenticated = client(2)
   unauthenticated.enter(anonymous)
   unauthenticated.enter(authenticated)
   unauthenticated.admit(authenticated)

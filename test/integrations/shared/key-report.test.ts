@@ -5,13 +5,27 @@ import { keyOf, keyReportOf } from '../../../lib/integrations/shared/key-report.
 const NOW = 1_000_000
 const NAMES = new Map(Object.entries({ id1: 'web[1]', id2: 'web[2]' }))
 const NOTHING: Explanation = {
-  ...{ primary: 'id1', replicas: ['id1', 'id2'], entry: undefined, deletedAt: undefined, load: undefined },
-  ...{ relay: undefined, backOff: undefined, mayExist: true, originWritePending: false, lastEvents: [] },
+  primary: 'id1',
+  replicas: ['id1', 'id2'],
+  entry: undefined,
+  deletedAt: undefined,
+  load: undefined,
+  relay: undefined,
+  backOff: undefined,
+  mayExist: true,
+  originWritePending: false,
+  lastEvents: [],
   origin: { running: 0, queued: 0, retryAfterMs: 0 }
 }
 const ENTRY = {
-  ...{ version: 'v' as never, writtenAt: NOW - 60_000, expiresAt: NOW + 120_000, overAt: NOW + 180_000, stale: false },
-  ...{ tags: [], bytes: 2_048, negative: false }
+  version: 'v' as never,
+  writtenAt: NOW - 60_000,
+  expiresAt: NOW + 120_000,
+  overAt: NOW + 180_000,
+  stale: false,
+  tags: [],
+  bytes: 2_048,
+  negative: false
 }
 
 function report(facts: Partial<Explanation>): string[] {

@@ -86,7 +86,9 @@ function spyOnWarnings(mesh: Mesh): () => string[] {
 describe('broadcasts', () => {
   it('reach the rooms of all servers, except excluded and local ones', async () => {
     const [a, b, c] = await startThree()
-    const [ann, bob, cy] = [await connect(a), await connect(b), await connect(c)]
+    const ann = await connect(a)
+    const bob = await connect(b)
+    const cy = await connect(c)
     a.socketsJoin('tea')
     a.in(cy.id as string).socketsLeave('tea')
     a.to('tea').emit('note', 'room')
@@ -106,7 +108,8 @@ describe('broadcasts', () => {
       euro = 4
     }
     const [a, b] = await startThree()
-    const [near, far] = [await connect(a), await connect(b)]
+    const near = await connect(a)
+    const far = await connect(b)
     const plain = [new Price(), new Date(0), { toJSON: () => 'own' }, undefined, { gone: undefined }, NaN, new Map()]
     const view = new Uint16Array([1, 2, 3]).subarray(1)
     const binary = [Buffer.of(1), { view }, new ArrayBuffer(2), { toJSON: () => [Buffer.of(2)] }]
@@ -138,7 +141,8 @@ describe('broadcasts', () => {
         })
       )
     )
-    const [ann, bob] = [await connect(a), await connect(b)]
+    const ann = await connect(a)
+    const bob = await connect(b)
     ann.io.engine.write(`2["chat",${'['.repeat(100_000)}${']'.repeat(100_000)}]`)
     expect(await relayed).toBeInstanceOf(Error)
     await settle(a, ann, bob)
@@ -205,7 +209,8 @@ describe('requests', () => {
   })
 
   it.for(['closes', 'crashes'])('stop waiting for a server that %s', async how => {
-    const [a, b] = [await startServer(meshes[0]), await startServer(meshes[1])]
+    const a = await startServer(meshes[0])
+    const b = await startServer(meshes[1])
     await until('the servers know each other', async () => (await countOf(a)) === 2)
     const asked = new Promise(resolve => b.on('who', resolve))
     const asking = a.serverSideEmitWithAck('who')
@@ -281,7 +286,8 @@ it('applications with different names do not count each other', async () => {
 
 it('a server whose member has left warns, and still serves its own clients', async () => {
   const [a] = await startThree()
-  const [ann, warnings] = [await connect(a), spyOnWarnings(meshes[0])]
+  const ann = await connect(a)
+  const warnings = spyOnWarnings(meshes[0])
   await meshes[0].leave()
   await settle(a, ann)
   expect(warnings()).toContainEqual(expect.stringMatching(/^CACHEMESH_SOCKET_IO_UNSENT /))

@@ -2,7 +2,8 @@ import { type ClusterResponse, MessageType } from 'socket.io-adapter'
 import { expect, it } from 'vitest'
 import { Requests } from '../../../lib/integrations/socket.io/requests.ts'
 
-const [nsp, requestId] = ['/', 'request']
+const nsp = '/'
+const requestId = 'request'
 
 function countFrom(uid: string, clientCount: number): ClusterResponse {
   return { uid, nsp, type: MessageType.BROADCAST_CLIENT_COUNT, data: { requestId, clientCount } }
@@ -13,7 +14,8 @@ function ackFrom(uid: string): ClusterResponse {
 }
 
 it('a request gets one response for each server that it has counted, and none of others', async () => {
-  const [requests, responses] = [new Requests(), [] as ClusterResponse[]]
+  const requests = new Requests()
+  const responses = [] as ClusterResponse[]
   const data = { requestId, packet: {}, opts: { rooms: [], except: [], flags: { timeout: 600_000 } } }
   const servers = Promise.resolve(['answers', 'crashes'])
   requests.open({ uid: 'self', nsp, type: MessageType.BROADCAST, data }, servers, each => responses.push(each))

@@ -41,7 +41,8 @@ describe('hostile inputs', () => {
     // Mutations may splice in parts of the previous frame. The first call makes one.
     inputsOf('a')
     expect(inputsOf('b')).not.toBe(inputsOf('a'))
-    const [first, second] = [await fuzz(decoder, 's', 2_000), await fuzz(decoder, 's', 2_000)]
+    const first = await fuzz(decoder, 's', 2_000)
+    const second = await fuzz(decoder, 's', 2_000)
     expect([first.accepted, first.refused]).toEqual([second.accepted, second.refused])
   })
 

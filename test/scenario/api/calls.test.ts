@@ -226,7 +226,9 @@ describe('a call with a signal', () => {
 
   it('rejects with the reason of an aborted signal even if the near cache has the value', async () => {
     const t = await withProducts(2, 633)
-    const [cache, key, signal] = [products(t, 0), keyOf(t, 1), AbortSignal.abort('enough')]
+    const cache = products(t, 0)
+    const key = keyOf(t, 1)
+    const signal = AbortSignal.abort('enough')
     await t.until(cache.set(key, 1))
     await t.run('50ms')
     await t.until(cache.get(key))

@@ -33,7 +33,8 @@ describe('a cache with compress', () => {
 
   it('compresses a loaded value, and reads it from a near copy', async () => {
     const t = await withProducts(2, 1, { compress, load: () => ({ page: PAGE }) })
-    const [cache, key] = [products(t, 0), keyOf(t, 1)]
+    const cache = products(t, 0)
+    const key = keyOf(t, 1)
     for (let i = 0; i < 3; i++) expect(await t.until(cache.get(key))).toEqual({ page: PAGE })
     expect(await t.until(cache.getEntry(key))).toMatchObject({ value: { page: PAGE }, from: 'near' })
     expect(storedBytes(t, 1)).toBeLessThan(COMPRESSED_BYTES_MAX)
@@ -72,7 +73,8 @@ describe('the size before compression counts', () => {
 
   it.each([true, false])('for maxBytes of getMany (near: %s)', async near => {
     const t = await withProducts(2, 1, { compress, near })
-    const [cache, key] = [products(t, 0), keyOf(t, 1)]
+    const cache = products(t, 0)
+    const key = keyOf(t, 1)
     await t.until(cache.set(key, PAGE))
     for (let i = 0; i < 3; i++) await t.until(cache.get(key))
     const error = await errorOf(t, cache.getMany([key], { maxBytes: '10kb' }))

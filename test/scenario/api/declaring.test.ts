@@ -34,7 +34,8 @@ describe('a cache', () => {
     const declare = (index: number, name: string) => mesh(t, index).cache(name, { ttl: '1h', version: index })
     for (const index of [0, 1]) for (let i = 0; i < 4_000; i++) declare(index, `c${i}`)
     await t.run('100ms')
-    const [one, other] = [declare(0, 'last'), declare(1, 'last')]
+    const one = declare(0, 'last')
+    const other = declare(1, 'last')
     await t.until(other.set('k', 1))
     await t.until(one.delete('k'))
     expect(await t.until(other.get('k'))).toBeUndefined()

@@ -11,7 +11,8 @@ afterEach(() => vi.restoreAllMocks())
 
 it('all callers of one read get the value, and the last one releases the frame', async () => {
   const t = await withProducts(2, 1)
-  const [cache, key] = [products(t, 0), keyOf(t, 1)]
+  const cache = products(t, 0)
+  const key = keyOf(t, 1)
   await t.until(cache.set(key, PAGE, { tags: ['sale'] }))
   const decode = vi.spyOn(defaultCodec, 'decode')
   const entries = await t.until(Promise.all(times(3, () => cache.getEntry(key))))
@@ -22,7 +23,8 @@ it('all callers of one read get the value, and the last one releases the frame',
 
 it('a refresh has the previous value after the caller has got it', async () => {
   const t = await withProducts(2, 1, { ttl: '10s', staleWhileRevalidate: '1h' })
-  const [cache, key] = [products<string>(t, 0), keyOf(t, 1)]
+  const cache = products<string>(t, 0)
+  const key = keyOf(t, 1)
   await t.until(cache.set(key, PAGE))
   await t.run('11s')
   const load = async (context: LoadContext<string>): Promise<string> => {
@@ -36,7 +38,8 @@ it('a refresh has the previous value after the caller has got it', async () => {
 
 it.each([0, 1])('a write to member %i frees its encoded value', async primary => {
   const t = await withProducts(2, 1)
-  const [cache, key] = [products(t, 0), keyOf(t, primary)]
+  const cache = products(t, 0)
+  const key = keyOf(t, primary)
   const encode = vi.spyOn(defaultCodec, 'encode')
   await t.until(cache.set(key, PAGE))
   await t.until(cache.setMany([[key, PAGE]]))
@@ -59,7 +62,8 @@ it('write-behind has the value after its caller has gone on', async () => {
 
 it('has and hasMany leave the value at its primary', async () => {
   const t = await withProducts(2, 1, { backups: 0 })
-  const [cache, key] = [products(t, 0), keyOf(t, 1)]
+  const cache = products(t, 0)
+  const key = keyOf(t, 1)
   await t.until(cache.set(key, PAGE.repeat(5)))
   const ask = async () =>
     expect([await cache.has(key), await cache.hasMany([key, 'none'])]).toEqual([true, [true, false]])
@@ -68,7 +72,8 @@ it('has and hasMany leave the value at its primary', async () => {
 
 it('get has the value beside and after a call of has', async () => {
   const t = await withProducts(2, 1)
-  const [cache, key] = [products(t, 0), keyOf(t, 1)]
+  const cache = products(t, 0)
+  const key = keyOf(t, 1)
   await t.until(cache.set(key, PAGE))
   expect(await t.until(Promise.all([cache.has(key), cache.get(key)]))).toEqual([true, PAGE])
   await t.until(cache.set(key, PAGE))
@@ -97,7 +102,8 @@ it.each([{}, { timeout: 50 }])('getOrSet with %o returns a large value soon if i
 it('the next call finds all large values of a burst that takes a second to reach the primary', async () => {
   const t = await withProducts(2, 9735, {}, { faults: { bytesPerSecond: 5e6 } })
   await t.run('10s')
-  const [cache, keys] = [products(t, 0), keysOf(t, 1, 50)]
+  const cache = products(t, 0)
+  const keys = keysOf(t, 1, 50)
   await t.until(Promise.all(keys.map(key => cache.getOrSet(key, () => new Uint8Array(100_000)))))
   expect(await t.until(cache.hasMany(keys))).not.toContain(false)
 })

@@ -74,7 +74,8 @@ it('many listings at once ask for a few pages at a time', async () => {
   await t.until(products<number>(t, 0).set('key', 1))
   const { client } = (mesh(t, 0) as LocalMember).modules
   const ask = client.ask.bind(client)
-  let [open, most] = [0, 0]
+  let open = 0
+  let most = 0
   vi.spyOn(client, 'ask').mockImplementation((member, request, terms) => {
     if (request.type !== 'keys') return ask(member, request, terms)
     most = Math.max(most, ++open)

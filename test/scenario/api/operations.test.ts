@@ -212,7 +212,8 @@ describe('update', () => {
     const first = watch(t, cache.update('k', inc))
     void cache.update('k', now => (now === undefined ? 'lost' : hang()))
     await t.run('100ms')
-    const [patient, hurried] = [watch(t, cache.update('k', inc)), watch(t, cache.update('k', inc, { timeout: '1s' }))]
+    const patient = watch(t, cache.update('k', inc))
+    const hurried = watch(t, cache.update('k', inc, { timeout: '1s' }))
     await t.run('2s')
     expect([first.value, hurried.error, patient.state]).toMatchObject([1, { code: 'ERR_MESH_TIMEOUT' }, 'pending'])
     await t.run('5s')
@@ -443,7 +444,8 @@ describe('writes of many keys', () => {
   it('go on if one member does not answer, and name the failed keys by position', async () => {
     const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', backups: 0 })
     const t = await formed(3, { seed: 1042, start })
-    const [ownKey, pausedKey] = [keyOf(t, 1), keyOf(t, 0)]
+    const ownKey = keyOf(t, 1)
+    const pausedKey = keyOf(t, 0)
     t.pause(0)
     const values = new Map([ownKey, pausedKey].map((key, i) => [key, i]))
     const failedSet = watch(t, products(t, 1).setMany(values, { timeout: '500ms' }))

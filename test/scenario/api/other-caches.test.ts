@@ -58,7 +58,8 @@ it('a second backup that is cut off removes no values with one backup, although 
   }
   const t = await formed(4, { seed: 9_202, start: withTwoBackups })
   const keys = keysOfOnePartition('sim', 'sessions', 10)
-  const [kept, cleared] = [keys.slice(0, 5), keys.slice(5)]
+  const kept = keys.slice(0, 5)
+  const cleared = keys.slice(5)
   await t.until(pages(t, 0).setMany(keysOfOnePartition('sim', 'pages', 1).map(key => [key, 'page'])))
   await t.until(sessions(t, 0).setMany(kept.map(key => [key, 1])))
   await t.until(sessions(t, 0).setMany(cleared.map(key => [key, 1, { tags: ['ended'] }])))

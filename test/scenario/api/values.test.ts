@@ -210,7 +210,8 @@ describe('a value that a process cannot decode', () => {
 
   /** Member 0 lacks the codec, like an older release or the command line. */
   async function mixed(seed: number, near: boolean) {
-    const [loads, warnings] = [[] as string[], [] as string[]]
+    const loads = [] as string[]
+    const warnings = [] as string[]
     const load = (key: string, { previous }: LoadContext): string => {
       loads.push(key)
       return `${previous?.value ?? 'row'}`

@@ -120,7 +120,8 @@ describe('with two versions of a cache', () => {
   })
 
   it('a version keeps its maxBytes after its only process has refuted its death', async () => {
-    const [APP, OTHER] = [5, 6]
+    const APP = 5
+    const OTHER = 6
     const t = await formed(7, { seed: 834, options: index => ({ tombstoneTtl: '10s', weight: index < APP ? 1 : 0 }) })
     const cache = mesh(t, APP).cache<string>('products', { ttl: '1h', version: 1, maxBytes: '100kb' })
     await t.run('1s')
@@ -186,7 +187,8 @@ describe('with two versions of a cache', () => {
     prices.loadMs = () => dice.float() * 40
     const wrong: string[] = []
     const check = async (key: string, index: number): Promise<void> => {
-      const [value, expected] = [await products(t, index).get(key), shaped(index, prices.rows.get(key))]
+      const value = await products(t, index).get(key)
+      const expected = shaped(index, prices.rows.get(key))
       if (value !== expected) wrong.push(`${key} at ${index}: ${value} instead of ${expected}`)
     }
     const changeOften = async (key: string): Promise<void> => {

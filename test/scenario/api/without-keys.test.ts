@@ -7,7 +7,9 @@ import { errorOf, formed, mesh, products, times, watch, weighing, withProducts }
 const idsAt = (t: Cluster, index: number): string[] => mesh(t, index).members.map(({ id }) => id)
 
 describe('a client that a newcomer knows only from others', () => {
-  const [OLD, NEW, CLIENT] = [0, 1, 2]
+  const OLD = 0
+  const NEW = 1
+  const CLIENT = 2
 
   async function beforeJoin(seed: number): Promise<Cluster> {
     makeClient(CLIENT)

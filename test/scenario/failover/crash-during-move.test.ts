@@ -7,7 +7,8 @@ import type { Cache } from '../../../lib/api/cache.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { mesh, products, replicasOf, times, withProducts } from '../../support/scenario.ts'
 
-const [PRIMARY, SUCCESSOR] = [0, 3]
+const PRIMARY = 0
+const SUCCESSOR = 3
 
 async function runUntil(t: Cluster, isDone: () => boolean): Promise<void> {
   for (let ms = 0; ms < 5_000 && !isDone(); ms++) await t.run(1)

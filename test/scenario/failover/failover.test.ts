@@ -292,7 +292,8 @@ describe('a member that has seen a value', () => {
     copy(stores[0] as never, stores[3] as never, key, { stamp: 2 ** 52 })
     loseLinksTo(t, 0)
     await t.run(5)
-    const [here, elsewhere] = [get(3), get(4)]
+    const here = get(3)
+    const elsewhere = get(4)
     await t.run('100ms')
     expect(elsewhere.value?.version).toBe(before?.version)
     expect(here.value?.version).not.toBe(before?.version)

@@ -72,7 +72,9 @@ describe('a stored value', () => {
 
   it('is found at its backup, even if the link to it is lost for a moment', async () => {
     const t = await withProducts(4, 706, { backups: 1 }, { faults: { delayMsMin: 10, delayMsMax: 10 } })
-    const [primary, backup, reader] = [0, 1, 2]
+    const primary = 0
+    const backup = 1
+    const reader = 2
     const [key] = keysHeldBy(t, 1, primary, backup) as [string]
     const products = mesh(t, reader).cache<string>('products')
     await t.until(products.set(key, 'lamp', { backupAcks: 1 }))

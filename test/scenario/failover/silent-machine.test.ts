@@ -6,7 +6,9 @@ import { expect, it } from 'vitest'
 import { keysHeldBy } from '../../support/copied.ts'
 import { formed, products, withProducts } from '../../support/scenario.ts'
 
-const [FIRST, SECOND, LOST] = [0, 1, 2]
+const FIRST = 0
+const SECOND = 1
+const LOST = 2
 const SOON_MS = 50
 
 it('reads do not wait for a dead member whose link is still open', async () => {

@@ -208,7 +208,8 @@ describe('clear', () => {
 
   it('names the members that have not confirmed', async () => {
     const t = await withProducts(3, 1207)
-    const [stuck, well] = [keyOf(t, 0), keyOf(t, 2)]
+    const stuck = keyOf(t, 0)
+    const well = keyOf(t, 2)
     for (const key of [stuck, well]) await t.until(products(t, 1).set(key, 1))
     t.pause(0)
     const error = (await errorOf(t, products(t, 1).clear({ timeout: '500ms' }))) as PartialError

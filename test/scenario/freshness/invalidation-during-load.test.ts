@@ -20,7 +20,9 @@ const ORIGIN_MS = 12
 const READS_AT_MS = [4, 11]
 /** After this time, every load has completed. */
 const SETTLE_MS = 60
-const [PRIMARY, CALLER, OTHER] = [0, 1, 2]
+const PRIMARY = 0
+const CALLER = 1
+const OTHER = 2
 const MEMBERS = [PRIMARY, CALLER, OTHER]
 /** Each scenario covers about this many of its events. */
 const MOMENTS = 6

@@ -18,7 +18,8 @@ it('a member joins although the tombstones would fill more than a message', { ta
 
 it('a backup gets a large value right after a burst of invalidated tags', async () => {
   const t = await withProducts(2, 2, { maxValueBytes: '14mb' }, { options: { memory: '200mb' } })
-  const [cache, key] = [products<Buffer>(t, 0), keyOf(t, 0)]
+  const cache = products<Buffer>(t, 0)
+  const key = keyOf(t, 0)
   await t.until(cache.set(key, Buffer.alloc(1), { backupAcks: 1 }))
   await t.until(Promise.all(times(200, round => cache.invalidateTag(longTags(round)))))
   await t.until(cache.set(key, Buffer.alloc(14e6), { backupAcks: 1 }))

@@ -279,7 +279,8 @@ describe('a soft clear', () => {
   it('fails soon after its timeout while the records of a healed split come slowly', async () => {
     const t = await formed(2, { seed: 1150, options: { transferRate: '64kb' } })
     const cache = (by: number) => mesh(t, by).cache('pages', { ttl: '1h', staleIfError: '10m' })
-    const [own, other] = [cache(0), cache(1)]
+    const own = cache(0)
+    const other = cache(1)
     t.cut([0], [1])
     await t.run('5s')
     await t.until(other.setMany(times(3_000, i => [`page${i}`, 'x'.repeat(1_000)])))
@@ -348,7 +349,8 @@ describe('a soft clear', () => {
   it('reaches all values if it joins a walk half way, and no value after its end', { tags: ['long'] }, async () => {
     const { t, cache } = await startMesh(1127, { staleWhileRevalidate: '30s' })
     const keys = times(6_000, i => `k${i}`).filter(key => primaryOfKey(t, key) === 0)
-    const [first, second] = [keys.slice(0, 1_000), keys.slice(1_000)]
+    const first = keys.slice(0, 1_000)
+    const second = keys.slice(1_000)
     const fill = (some: string[], tag: string) => cache(0).setMany(some.map(key => [key, 1, { tags: [tag] }]))
     await t.until(Promise.all([fill(first, 'first'), fill(second, 'second')]))
     const refilled = cache(0)

@@ -206,7 +206,8 @@ describe('invalidateTag with soft', () => {
       load: (key: string) => `${key} of call ${++calls}`,
       tags: (_: string, key: string) => [key]
     })
-    const [red, blue] = [keyOf(t, 0), keyOf(t, 1)]
+    const red = keyOf(t, 0)
+    const blue = keyOf(t, 1)
     const first = await Promise.all([red, blue].map(key => t.until(products(t, 2).get(key))))
     await t.until(products(t, 2).invalidateTag(red, { soft: true }))
     const entry = async (key: string) => t.until(products(t, 2).getEntry(key, { load: false }))

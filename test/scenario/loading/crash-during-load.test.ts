@@ -9,7 +9,8 @@ import { CALLER_MS_MAX, type Kind, Storm } from '../../support/storm.ts'
 const ORIGIN_MS = 40
 const SIZE = 4
 const MOMENTS = 25
-const [PRIMARY, CALLER] = [0, 1]
+const PRIMARY = 0
+const CALLER = 1
 const SEED = 420
 
 interface Scenario {

@@ -33,7 +33,8 @@ it.each([
   [5, ['readMany', 'read', 'read', 'read', 'read', 'read']]
 ])('sends for %i missing keys the requests %j', async (count, requests) => {
   const { t, reads, cache } = await withOrigin()
-  const [own, missing] = [keysOf(t, 0, 10), keysOf(t, 1, count)]
+  const own = keysOf(t, 0, 10)
+  const missing = keysOf(t, 1, count)
   await t.until(cache.getMany(own))
   expect(await t.until(cache.getMany([...own, ...missing]))).toEqual([...own, ...missing])
   expect(reads).toEqual(requests)
@@ -48,7 +49,8 @@ it('sends one request to the primary if it has no loader', async () => {
 it('still makes one call of loadMany at each primary', async () => {
   assumeWorkingLoaders()
   const { t, reads, batches, cache } = await withOrigin({ hasLoadMany: true })
-  const [first, second] = [keysOf(t, 1, 2), keysOf(t, 2, 2)]
+  const first = keysOf(t, 1, 2)
+  const second = keysOf(t, 2, 2)
   await t.until(cache.getMany([...first, ...second]))
   expect(reads).toEqual(['read', 'read', 'read', 'read'])
   expect(batches.toSorted()).toEqual([first, second].toSorted())

@@ -28,7 +28,9 @@ it('a database that is down is heard, even if all callers get old values', async
     seed: 299,
     start: member => {
       const cache = member.cache('products', {
-        ...{ ttl: '1s', staleWhileRevalidate: '1h', staleIfError: '1h' },
+        ttl: '1s',
+        staleWhileRevalidate: '1h',
+        staleIfError: '1h',
         load: async (id: string) => {
           if (isDown) throw new Error('database is down')
           return id

@@ -127,7 +127,8 @@ describe('keys that are loaded together', () => {
       await t.sleep('5s')
       return keys
     })
-    const [firstAbort, secondAbort] = [new AbortController(), new AbortController()]
+    const firstAbort = new AbortController()
+    const secondAbort = new AbortController()
     const [firstKey, secondKey] = keysOf(t, 0, 2) as [string, string]
     const reads = [
       watch(t, cache(1).get(firstKey, { signal: firstAbort.signal })),
@@ -169,7 +170,8 @@ describe('getOrSetMany', () => {
       await t.sleep('50ms')
       return keys.map(key => `row ${key}`)
     }
-    const [first, second] = [watch(t, cache(1).getOrSetMany(KEYS, load)), watch(t, cache(2).getOrSetMany(KEYS, load))]
+    const first = watch(t, cache(1).getOrSetMany(KEYS, load))
+    const second = watch(t, cache(2).getOrSetMany(KEYS, load))
     await t.run('1s')
     const rows = KEYS.map(key => (key === 'k1' ? 'there' : `row ${key}`))
     expect([first.value, second.value]).toEqual([rows, rows])

@@ -63,7 +63,9 @@ it('a slow load that began before a delete does not answer reads after it', asyn
       return loaded
     }
   })
-  const [primary, reader, writer] = [0, 1, 2]
+  const primary = 0
+  const reader = 1
+  const writer = 2
   const key = keyOf(t, primary)
   const cutOff = (): void => {
     t.cut([primary], [reader])

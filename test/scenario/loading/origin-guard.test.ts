@@ -127,7 +127,8 @@ describe('concurrent calls of the origin', () => {
     { tags: ['long'] },
     async (_, seed, coordinatorIndex) => {
       const { t, origin } = await startMesh(6, 910 + seed)
-      const [joining, leaving] = [5, 1]
+      const joining = 5
+      const leaving = 1
       const cache = CACHES.find(name => coordinatorOf(t, name) === coordinatorIndex) as string
       t.crash(joining)
       await t.run('10s')
@@ -163,7 +164,8 @@ describe('concurrent calls of the origin', () => {
     async isCoordinator => {
       const { t, origin } = await startMesh(5, 920)
       const cache = CACHES.find(name => (coordinatorOf(t, name) === 4) === isCoordinator) as string
-      const [keys, laterKeys] = [times(1_000, i => `k${i}`), times(400, i => `later${i}`)]
+      const keys = times(1_000, i => `k${i}`)
+      const laterKeys = times(400, i => `later${i}`)
       const done = readTogether(t, cache, [0, 1, 2, 3], keys)
       await t.run('500ms')
       t.crash(4)

@@ -146,7 +146,8 @@ it('a getOrSet of a stale value keeps its place in the queue once a second calle
 
 it('a lease that is granted again stays urgent for the callers that waited already', async () => {
   const t = await formed(3, { seed: 9718, start: m => m.cache('products', { ttl: '1h', loadConcurrency: 1 }) })
-  const [shared, loaded] = [keyOf(t, 0), [] as string[]]
+  const shared = keyOf(t, 0)
+  const loaded = [] as string[]
   const getOrSet = (key: string, timeout: number) => {
     const load = () => t.sleep('2s').then(() => `row ${loaded.push(key)}`)
     void orOurError(products(t, 1).getOrSet(key, load, { timeout }))

@@ -76,7 +76,8 @@ describe('a broken path between two members', () => {
 it('a broken path between two hosts costs no member its place, if only one member is on a third host', {
   tags: ['long']
 }, async () => {
-  const [left, right] = [times(7, i => i), times(7, i => 7 + i)]
+  const left = times(7, i => i)
+  const right = times(7, i => 7 + i)
   const t = await formed(15, { seed: 7_313, options: index => ({ host: `host-${Math.floor(index / 7)}` }) })
   const departed: string[] = []
   for (const member of t.meshes) member.on('leave', ({ id }) => departed.push(id))
@@ -97,7 +98,8 @@ it('a late batch reveals a broken path in a large mesh, where pings are rare', {
 })
 
 it('the relay is a data member, and not the busy application on its host', async () => {
-  const [DATA_MEMBER, APPLICATION] = [4, 5]
+  const DATA_MEMBER = 4
+  const APPLICATION = 5
   const options = (index: number) => ({ host: `host-${Math.floor(index / 2)}`, weight: 1 - (index % 2) })
   const t = await formed(6, { seed: 7_314, options })
   t.slow(APPLICATION, '50ms')
@@ -185,7 +187,8 @@ describe('a primary that sends all the time, and hears nothing', () => {
   async function deafPrimary(options: Parameters<typeof withProducts>[2]) {
     const t = await withProducts(3, 7_320, { near: false, ...options })
     await t.run('6s')
-    const [keys, keyOfReader] = [keysOf(t, 0, 20), keyOf(t, 1)]
+    const keys = keysOf(t, 0, 20)
+    const keyOfReader = keyOf(t, 1)
     await t.until(products(t, 0).setMany(keys.map(key => [key, 'stored'])))
     t.cutOneWay([1], [0])
     async function whileItSends<T>(read: Promise<T>): Promise<T | undefined> {

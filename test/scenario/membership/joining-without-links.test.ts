@@ -34,7 +34,8 @@ it('a newcomer without a link to a reader causes no load, because the previous p
   const t = await formed(4, { seed: 8210, start })
   t.crash(3)
   await t.run('15s')
-  const [older, newer] = [keyPairs().map(([key]) => key), keyPairs().map(([, key]) => key)]
+  const older = keyPairs().map(([key]) => key)
+  const newer = keyPairs().map(([, key]) => key)
   const products = mesh(t, 0).cache<string>('products')
   for (const keys of [older, newer]) await t.until(products.setMany(keys.map(key => [key, `set ${key}`] as const)))
   await t.until(products.getMany([...older, ...newer]))

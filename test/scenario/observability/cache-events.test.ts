@@ -188,7 +188,8 @@ describe('the evict event', () => {
   it('comes once, in the primary, for an expired value, but not for a deleted one', async () => {
     const t = await withProducts(2, 7110, { ttl: '2s', backups: 1 }, { options: { tombstoneTtl: '10s' } })
     const events = collectEvents(t, 'evict')
-    const [key, deleted] = [keyOf(t, 1), `${keyOf(t, 1)} deleted`]
+    const key = keyOf(t, 1)
+    const deleted = `${keyOf(t, 1)} deleted`
     await t.until(products(t, 0).set(key, 1))
     await t.until(products(t, 0).set(deleted, 1))
     await t.until(products(t, 0).delete(deleted))
@@ -235,7 +236,8 @@ describe('a listener', () => {
   it('may change the cache, and does not disturb other listeners if it throws', async () => {
     const { t, key } = await startWithLoader(7114)
     const events: unknown[] = []
-    const [first, second] = [keyOf(t, 0), `${keyOf(t, 0)} again`]
+    const first = keyOf(t, 0)
+    const second = `${keyOf(t, 0)} again`
     products(t, 0).on('invalidate', () => {
       throw new Error('mine')
     })

@@ -205,7 +205,8 @@ describe('the warnings of a split', () => {
 
   it('come once for a large mesh, with the right numbers', { tags: ['long'] }, async () => {
     const { t, warned } = await warningMesh(24, 9467)
-    const [small, large] = [times(10, i => i), times(14, i => i + 10)]
+    const small = times(10, i => i)
+    const large = times(14, i => i + 10)
     t.cut(small, large)
     await t.run('1m')
     const starts = warned().map(lines => lines.map(line => line.slice(0, 78)))

@@ -20,7 +20,8 @@ it.each([
 })
 
 it('the end of the id tells members apart that share host name and process id', () => {
-  const [first, second] = [record('container-aaaaaa'), record('container-bbbbbb')]
+  const first = record('container-aaaaaa')
+  const second = record('container-bbbbbb')
   const both = NOBODY.with(first, second)
   expect([both.nameOf(first), both.nameOf(second)]).toEqual(['h[1]/aaaaaa', 'h[1]/bbbbbb'])
   expect(both.with({ ...first, status: 'left' }).nameOf(second)).toBe('h[1]')

@@ -25,7 +25,8 @@ it('each read is counted once, by the source of its answer', async () => {
 it('loads, writes, deletes and records are counted at the member where they happen', async () => {
   assumeWorkingLoaders()
   const t = await withProducts(3, 901, { load: (id: string) => id })
-  const [firstKey, secondKey] = [keyOf(t, 0), keyOf(t, 1)]
+  const firstKey = keyOf(t, 0)
+  const secondKey = keyOf(t, 1)
   await t.until(products(t, 2).get(firstKey))
   await t.until(products(t, 2).get(secondKey))
   await t.until(products<string>(t, 2).set('k', 'v'))

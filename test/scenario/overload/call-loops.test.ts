@@ -97,7 +97,8 @@ it.each(Object.entries(CALLS))('a loop of %s yields after about 5 ms', async (_,
 it('other members can write while one member loops over its near copies', async () => {
   const time = plantWorkTime()
   const t = await withProducts(2, 2)
-  const [copied, own] = [keyOf(t, 1), keyOf(t, 0)]
+  const copied = keyOf(t, 1)
+  const own = keyOf(t, 0)
   await t.until(products(t, 1).set(copied, 'old'))
   await t.until(products(t, 0).get(copied))
   expect(await products(t, 0).getEntry(copied)).toMatchObject({ from: 'near' })

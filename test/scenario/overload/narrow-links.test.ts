@@ -208,7 +208,8 @@ async function steadily(t: Cluster, perSecond: number, seconds: number, call: (i
 
 it('writes beyond the speed of a link are refused, and the others succeed', async () => {
   const t = await withProducts(2, 20, { backups: 0 }, ROOMY)
-  const [key, value] = [keyOf(t, 0), new Uint8Array(50_000)]
+  const key = keyOf(t, 0)
+  const value = new Uint8Array(50_000)
   const write = () => products(t, 1).set(key, value)
   narrow(t, 1)
   await steadily(t, 40, 10, write)

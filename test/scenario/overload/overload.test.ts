@@ -155,7 +155,8 @@ it('a new process waits for its silent primary, even if it is the only backup it
 it('a read waits for a primary that has no capacity for a second, and calls no loader', async () => {
   const { t, loads } = await meshWithCachedKeys(8495)
   const key = KEYS[replicasOf(t, KEYS).indexOf(1)] as string
-  const [{ serve }, untilMs] = [RpcServer.prototype, t.now + 1_000]
+  const { serve } = RpcServer.prototype
+  const untilMs = t.now + 1_000
   plant(RpcServer.prototype, 'serve', function (this: RpcServer, peer, request, respond) {
     if (request.type !== 'read' || t.now >= untilMs) return serve.call(this, peer, request, respond)
     respond({ type: 'overloaded' })

@@ -229,7 +229,8 @@ it.each([1, 2, 3])(
   'newcomers get all values if the deadline of the others allows only one copy of each, seed %d',
   { tags: ['long'] },
   async seed => {
-    const [old, fresh] = [times(3, i => i), times(3, i => 3 + i)]
+    const old = times(3, i => i)
+    const fresh = times(3, i => 3 + i)
     const t = await withProducts(6, seed, {}, { newIds: true, options: { transferRate: '64kb' } })
     for (const index of fresh) t.crash(index)
     await t.run('12s')

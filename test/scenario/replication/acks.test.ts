@@ -243,7 +243,8 @@ describe('waitForBackups', () => {
   it('does not wait for the expired tombstones of a cache without backups', async () => {
     const start = (member: Mesh): unknown => times(2, backups => member.cache(`c${backups}`, { ttl: '1h', backups }))
     const t = await formed(2, { seed: 8239, start, options: { tombstoneTtl: '20s' } })
-    const [copied, single] = [mesh(t, 0).cache('c1'), mesh(t, 0).cache('c0')]
+    const copied = mesh(t, 0).cache('c1')
+    const single = mesh(t, 0).cache('c0')
     const keys = times(1_000, i => `key-${i}`)
     await t.until(copied.setMany(keys.map(key => [`kept-${key}`, 1])))
     for (const cache of [copied, single]) await t.until(cache.deleteMany(keys))
@@ -327,7 +328,8 @@ describe('waitForBackups', () => {
 
   it('waits for new copies if a backup crashes after it has confirmed its part', async () => {
     const t = await startCluster(8239, 3)
-    const [confirmed, late] = [keysHeldBy(t, 8, 0, 1), keysHeldBy(t, 1, 0, 2)]
+    const confirmed = keysHeldBy(t, 8, 0, 1)
+    const late = keysHeldBy(t, 1, 0, 2)
     await t.until(
       products(t, 0).setMany(
         confirmed.map(key => [key, 1]),
@@ -397,7 +399,8 @@ it("a write with backupAcks: 'all' waits for its only backup, also while that is
 
 describe('in a deploy that changes backups', () => {
   const KEYS = times(30, i => `key-${i}`)
-  const [OLD, NEW] = [0, 1]
+  const OLD = 0
+  const NEW = 1
 
   /** The old process has written all keys. */
   async function deploying(seed: number, from: number, to: number): Promise<Cluster> {

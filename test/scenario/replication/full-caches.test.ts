@@ -39,7 +39,8 @@ it('a backup gets the partitions that it has given up when it has free memory ag
       member.cache('pages', { ttl: '2s' })
     }
   })
-  const [carts, pages] = [mesh(t, 0).cache('carts'), mesh(t, 0).cache('pages')]
+  const carts = mesh(t, 0).cache('carts')
+  const pages = mesh(t, 0).cache('pages')
   const value = 'x'.repeat(1_000)
   const keys = keysOf(t, 1, 55, { cache: 'carts' })
   await t.until(carts.setMany(keys.map(key => [key, value])))
@@ -187,8 +188,10 @@ it.each([1, 2, 3])(
       options: index => ({ memory: index === 0 ? '73kb' : '292kb' }),
       start: member => ['carts', 'pages'].map(name => member.cache(name, { ttl: '1d', backupAcks: 0 }))
     })
-    const [carts, pages] = [mesh(t, 1).cache('carts'), mesh(t, 0).cache('pages')]
-    const [cartKeys, pageKeys] = [keysOf(t, 1, 55, { cache: 'carts' }), keysOf(t, 0, 30, { cache: 'pages' })]
+    const carts = mesh(t, 1).cache('carts')
+    const pages = mesh(t, 0).cache('pages')
+    const cartKeys = keysOf(t, 1, 55, { cache: 'carts' })
+    const pageKeys = keysOf(t, 0, 30, { cache: 'pages' })
     await t.until(carts.setMany(cartKeys.map(key => [key, 'x'.repeat(1_000)])))
     await t.run('1s')
     await t.until(pages.setMany(pageKeys.map(key => [key, 'x'.repeat(1_000)])))

@@ -30,7 +30,8 @@ it('a write that a backup has confirmed survives the crash of its primary while 
     member.cache('two', { ttl: '1h', backups: 2 })
   }
   const t = await formed(5, { seed: 1, options: { transferRate: '1mb' }, start })
-  const [one, two] = [mesh(t, 0).cache<string>('one'), mesh(t, 0).cache<string>('two')]
+  const one = mesh(t, 0).cache<string>('one')
+  const two = mesh(t, 0).cache<string>('two')
   const partitions = keysInSharedPartitions(t)
   expect(partitions.length).toBe(24)
   t.crash(4)

@@ -62,7 +62,8 @@ it.each(CASES)(
     const t = await formed(size, { seed: 8300 + size, start })
     const others = times(size - 1, i => i + 1)
     const keys = keysHeldBy(t, 2 * KINDS.length, SLEEPER)
-    const [appended, deleted] = [keys.slice(0, KINDS.length), keys.slice(KINDS.length)]
+    const appended = keys.slice(0, KINDS.length)
+    const deleted = keys.slice(KINDS.length)
     const count = countKeyOf(t, SLEEPER)
     await t.until(lists(t, 1).setMany(keys.map(key => [key, ['old'], { backupAcks: 'all' }] as const)))
 

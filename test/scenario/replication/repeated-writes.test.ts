@@ -139,7 +139,8 @@ describe('a write whose primary changes', () => {
 describe('a failed write', () => {
   it('has an unknown outcome if the primary may have applied it, and says whether to retry', async () => {
     const t = await startSlow(1121)
-    const [counterKey, key] = [await counterKeyOf(t, 0), keyOf(t, 0)]
+    const counterKey = await counterKeyOf(t, 0)
+    const key = keyOf(t, 0)
     t.pause(0)
     const failures = await Promise.all([
       errorOf(t, counter(t, 1).add(counterKey, 1, { timeout: '300ms' })),
@@ -212,7 +213,8 @@ describe('a write whose primary crashes before the reply', () => {
     const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', backups: 1 })
     const t = await formed(4, { seed: 1161, start })
     const [key] = keysHeldBy(t, 1, 2, 1, 0) as [string]
-    const [lastPrimary, caller] = [0, 3]
+    const lastPrimary = 0
+    const caller = 3
     // The replies of both primaries to the caller are lost, so it sends the write again and again.
     t.cutOneWay([2, 1], [caller])
     const writing = watch(t, products(t, caller).compareAndSet(key, null, 'first', { timeout: '30s' }))

@@ -49,7 +49,8 @@ describe('with too few backups', () => {
   it('setMany and deleteMany name the affected keys by position', async () => {
     const { t } = await startMesh(8100)
     const plain = mesh(t, 0).cache<number>('plain')
-    const [localKey, remoteKey] = [keyOf(t, 0, { cache: 'plain' }), keyOf(t, 1, { cache: 'plain' })]
+    const localKey = keyOf(t, 0, { cache: 'plain' })
+    const remoteKey = keyOf(t, 1, { cache: 'plain' })
     reportTooFewBackups()
     const error = (await errorOf(t, plain.setMany([[localKey, 1], [remoteKey, 2]]))) as PartialError // biome-ignore format: short
     expect(error.code).toBe('ERR_MESH_PARTIAL')

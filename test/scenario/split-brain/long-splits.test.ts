@@ -154,7 +154,8 @@ it('a value stays deleted everywhere if its tombstone expires while the sides me
   tags: ['long']
 }, async () => {
   const t = await formedWithShortTombstones(8306)
-  const [keys, neighbours] = [times(1_500, i => `key-${i}`), times(1_500, i => `neighbour-${i}`)]
+  const keys = times(1_500, i => `key-${i}`)
+  const neighbours = times(1_500, i => `neighbour-${i}`)
   await t.until(products(t, 0).setMany(keys.map(key => [key, 'old'] as const)))
   await t.run('2s')
   t.cut([4], [0, 1, 2, 3])
@@ -187,7 +188,8 @@ it('a delete whose tombstone expires before a backup hears of it is not undone, 
 }, async () => {
   for (let seed = 8310; seed < 8314; seed++) {
     const t = await formedWithShortTombstones(seed)
-    const [primary, backup] = [3, 4]
+    const primary = 3
+    const backup = 4
     const keys = keysHeldBy(t, 5, primary, backup)
     await t.until(products(t, 0).setMany(keys.map(key => [key, 'old'] as const)))
     await t.run('2s')

@@ -37,7 +37,8 @@ it.each([
   ['smaller', 1, 0],
   ['larger', 0, 1]
 ])('a tag that the %s side invalidates removes no value of another tag', { tags: ['long'] }, async (_, other, own) => {
-  const [kept, removed] = [times(1_500, i => `a-${i}`), times(1_500, i => `b-${i}`)]
+  const kept = times(1_500, i => `a-${i}`)
+  const removed = times(1_500, i => `b-${i}`)
   const t = await started()
   await cutOffFirst(t)
   await write(t, other, kept, 'A')

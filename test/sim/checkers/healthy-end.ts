@@ -33,7 +33,8 @@ export async function expectHealthyEnd(t: Cluster, { pressure, badDisks }: Excus
     waitForBackups(t, index).catch(error => isExcused(error) || fail(index, `${error}`))
   )
   await t.until(Promise.all(backupWaits))
-  const [leaver, beganMs] = [live[t.random.fork('end').integer(live.length)] as number, t.now]
+  const leaver = live[t.random.fork('end').integer(live.length)] as number
+  const beganMs = t.now
   if (live.length < 2) return
   const { remaining } = await t.until(mesh(t, leaver).leave())
   const leaveMs = t.now - beganMs

@@ -2,7 +2,8 @@
 import { expect, it } from 'vitest'
 import { derivedSecrets, meshKeys } from '../../../lib/adapters/mesh-keys.ts'
 
-const [OLD, NEW] = ['an old secret of thirty-two bytes', 'a new secret of thirty-two bytes.']
+const OLD = 'an old secret of thirty-two bytes'
+const NEW = 'a new secret of thirty-two bytes.'
 
 it('everybody with the same secret gets the same string, and each purpose and mesh has its own', async () => {
   const [text] = await derivedSecrets('page', 'shop', [OLD])

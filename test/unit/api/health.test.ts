@@ -2,8 +2,18 @@ import { expect, it } from 'vitest'
 import { type HealthFacts, healthOf } from '../../../lib/api/health.ts'
 
 const WELL: HealthFacts = {
-  ...{ state: 'ready', members: 3, dataMembers: 3, minMembers: 2, refusedBy: 0, clockRefusal: undefined },
-  ...{ partitionsWithoutBackup: 0, viewUncertain: 0, originWritesPending: 0, records: 10, diskBytes: 0, diskLagMs: 0 },
+  state: 'ready',
+  members: 3,
+  dataMembers: 3,
+  minMembers: 2,
+  refusedBy: 0,
+  clockRefusal: undefined,
+  partitionsWithoutBackup: 0,
+  viewUncertain: 0,
+  originWritesPending: 0,
+  records: 10,
+  diskBytes: 0,
+  diskLagMs: 0,
   isAnyJoiningOrCutOff: false
 }
 const OK = { ok: true, reasons: [] }

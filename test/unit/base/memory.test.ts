@@ -32,7 +32,8 @@ describe('spare memory', () => {
     const first = memory.take(50_000)
     release(first)
     release(first.subarray(10))
-    const [second, third] = [memory.take(40_000), memory.take(40_000)]
+    const second = memory.take(40_000)
+    const third = memory.take(40_000)
     expect([second.buffer === first.buffer, third.buffer === first.buffer, second.length]).toEqual([
       true,
       false,
@@ -64,7 +65,8 @@ describe('spare memory', () => {
 })
 
 it('copies keep their bytes until they are released, whatever other copies do', () => {
-  const [copies, others] = [new CopyArena(), new CopyArena()]
+  const copies = new CopyArena()
+  const others = new CopyArena()
   const values = Array.from({ length: 100 }, (_, i) => new Uint8Array(1 + ((i * 997) % 8_192)).fill(i))
   const copied = values.map(value => {
     others.copy(new Uint8Array(4_000).fill(0xff))

@@ -24,7 +24,10 @@ function openStream(clock = new ManualClock()): Open {
       followers: { isInSyncAt: () => isInSync, partFor: () => ({ partition, entries: [], evicted: [] }) }
     }) as unknown as Partition
   const stream = new FollowerStream('b', {
-    ...{ clock, timeoutMs: 1_000, stats: {}, pace: { waitMs: () => 0, chunkBytes: 0.5, took: () => {} } },
+    clock,
+    timeoutMs: 1_000,
+    stats: {},
+    pace: { waitMs: () => 0, chunkBytes: 0.5, took: () => {} },
     sentTombstones: { unsentTo: () => ({ tombstones: [], laid: 0 }), sent: () => {}, heard: () => {} },
     isAwaited: () => isAwaited,
     restMs: () => 0,

@@ -22,7 +22,10 @@ function start(begin: () => void) {
   })
   const logFetcher = new LogFetcher(
     fake<LogFetcherDeps>({
-      ...{ clock, client, timeoutMs: 500, stats: new Stats(), pace: new RateLimiter(clock, 1e9) },
+      clock,
+      client,
+      stats: new Stats(),
+      pace: new RateLimiter(clock, 1e9),
       hasCallers: () => false
     })
   )

@@ -30,7 +30,8 @@ function logOf(count: number) {
     lifetime: undefined
   })
   for (let i = 0; i < count; i++) store.put(record(i))
-  const [onDropped, onMerged] = [() => {}, () => {}]
+  const onDropped = () => {}
+  const onMerged = () => {}
   const log = new StoreLog(
     fake({ store, meshClock: fake({ now: () => 0 }), dedupTable: fake({}), onDropped, onMerged })
   )
@@ -38,7 +39,8 @@ function logOf(count: number) {
 }
 
 test('a member drops exactly the records that another log no longer has, however many there are', () => {
-  const [own, other] = [logOf(RECORDS), logOf(RECORDS)]
+  const own = logOf(RECORDS)
+  const other = logOf(RECORDS)
   const purged = ['k7', 'k9999', 'k19999']
   for (const key of purged) other.store.drop('n', key)
   const digests = other.log.digestsIn(0, 0)

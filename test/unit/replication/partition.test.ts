@@ -17,8 +17,16 @@ function emptyLog(backups = 1): ModelLog {
 
 function partitionAt(self: string, log: ModelLog, replicas = ['a', 'b'], follow = () => {}): Partition {
   return new Partition(0, {
-    ...{ self, store: log, log, replicasOf: () => replicas, nextReplicasOf: () => [] },
-    ...{ ask: () => {}, fetch: () => {}, follow, progressed: () => {}, confirmed: () => {} }
+    self,
+    store: log,
+    log,
+    replicasOf: () => replicas,
+    nextReplicasOf: () => [],
+    ask: () => {},
+    fetch: () => {},
+    follow,
+    progressed: () => {},
+    confirmed: () => {}
   })
 }
 
@@ -50,7 +58,8 @@ test('a backup is complete, even if the last records expire before they are sent
 })
 
 test('a new table gives the stream of a backup work only if the backup lacks something', () => {
-  const [log, follow] = [emptyLog(), vi.fn()]
+  const log = emptyLog()
+  const follow = vi.fn()
   const partition = partitionAt('a', log, ['a', 'b'], follow)
   partition.take(EPOCH, [])
   partition.changed(log.put(log.recordOf('k', ['w']), []))
@@ -94,7 +103,8 @@ test.each([
 ])('a primary keeps its record if another log has got an older one since their fork, and it %s', (_, isLate) => {
   const log = emptyLog()
   const partition = primary(log)
-  const [older, newer] = [log.recordOf('k', ['older']), log.recordOf('k', ['newer'])]
+  const older = log.recordOf('k', ['older'])
+  const newer = log.recordOf('k', ['newer'])
   partition.changed(log.put(newer, []))
   const history = [...partition.log.history, { stamp: 5, member: 'b', apartFrom: 0, from: 1, lacksBelow: 0 }]
   partition.take({ ...EPOCH, stamp: 9 }, ['b'])
@@ -112,7 +122,8 @@ test('a primary keeps the later value without backups of the log that it begins 
   const partition = partitionAt('a', log)
   partition.promise({ stamp: 5, member: 'd' })
   partition.take({ ...EPOCH, stamp: 6 }, [])
-  const [earlier, later] = [log.recordOf('k', ['earlier']), log.recordOf('k', ['later'])]
+  const earlier = log.recordOf('k', ['earlier'])
+  const later = log.recordOf('k', ['later'])
   partition.changed(log.put(earlier, []))
 
   // The other side of a split has an earlier epoch than `d`, and the longer log.
@@ -147,7 +158,8 @@ test('a member without a rank is released if its empty log still knows of purges
 })
 
 test('a backup that has given its copy up gets no more parts', () => {
-  const [log, backup] = [emptyLog(), primary(emptyLog())]
+  const log = emptyLog()
+  const backup = primary(emptyLog())
   const partition = primary(log)
   const write = (key: string): Part | undefined => {
     partition.changed(log.put(log.recordOf(key, ['w']), []))

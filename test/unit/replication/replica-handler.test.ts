@@ -4,7 +4,9 @@ import { ReplicaHandler, type ReplicaHandlerDeps } from '../../../lib/replicatio
 type Ask = (peer: string, request: object, respond: () => void) => () => void
 
 it('answers one held question in each turn, and none that was withdrawn', () => {
-  const [handlers, turns, answered] = [new Map<string, Ask>(), [] as (() => void)[], [] as string[]]
+  const handlers = new Map<string, Ask>()
+  const turns = [] as (() => void)[]
+  const answered = [] as string[]
   const replicaHandler = new ReplicaHandler({
     server: { handle: (type: string, ask: Ask) => handlers.set(type, ask), answer: () => {} },
     clock: { defer: (turn: () => void) => turns.push(turn) },

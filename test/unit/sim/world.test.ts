@@ -24,7 +24,8 @@ describe('the simulated world', () => {
     const process = new Process('one', 0)
     const clock = world.clockOf(process)
     const happened: string[] = []
-    const [wallMs, monotonicMs] = [clock.wall(), clock.monotonic()]
+    const wallMs = clock.wall()
+    const monotonicMs = clock.monotonic()
     const note = (what: string) => () => void happened.push(`${what} at ${clock.monotonic() - monotonicMs}`)
     clock.after(30, note('timer'))
     clock.after(200, note('late timer'))
@@ -91,7 +92,8 @@ describe('the simulated world', () => {
     const order: number[] = []
     for (let i = 0; i < 50; i++) world.after(i % 2 === 0 ? 3 : 1, undefined, () => order.push(i))
     await world.run(5)
-    const [odd, even] = [order.slice(0, 25), order.slice(25)]
+    const odd = order.slice(0, 25)
+    const even = order.slice(25)
     expect(odd).toEqual([...odd].sort((a, b) => a - b))
     expect(even).toEqual([...even].sort((a, b) => a - b))
     expect(odd.every(i => i % 2 === 1)).toBe(true)

@@ -118,7 +118,9 @@ describe('a store in use', () => {
 
 it('a few survivors of many small records keep no free rows, and all stay in their order', { tags: ['long'] }, () => {
   const store = new Store({ bytesMax: 1e9, stats: new Stats(), random: seededRandom(6) })
-  const [own, copied, removed] = [0, 1, 2]
+  const own = 0
+  const copied = 1
+  const removed = 2
   store.setRole(copied, false)
   const survivors: StoredRecord[] = []
   for (let n = 0; n < 100_000; n++) {

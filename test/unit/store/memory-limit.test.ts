@@ -35,7 +35,9 @@ interface Setup {
 }
 
 function storeFor(records: number, listener: Partial<RemovalListener> = {}): Setup {
-  const [stats, evicted, givenUp] = [new Stats(), [] as Evicted[], [] as number[]]
+  const stats = new Stats()
+  const evicted = [] as Evicted[]
+  const givenUp = [] as number[]
   const store = new Store({ bytesMax: ONE * records, stats, random: seededRandom(1) })
   store.reportRemovalsTo({
     ...NO_LISTENER,
@@ -95,7 +97,8 @@ describe('room in a store with copies', () => {
   })
 
   it('is made by single records of an unread log, and the change feed hears that one is missing', () => {
-    const [setup, forgotten] = [storeFor(20, { isUnread: () => true }), [] as number[]]
+    const setup = storeFor(20, { isUnread: () => true })
+    const forgotten = [] as number[]
     const { store } = setup
     store.retainChangesFor({ isUnacknowledged: () => true, forgotten: (_, partition) => forgotten.push(partition) })
     store.setRole(1, false)

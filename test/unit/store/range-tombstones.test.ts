@@ -131,7 +131,8 @@ describe('a range tombstone', () => {
 
 it('a prolonged tombstone reaches peers again, and keeps the time by which regions judge it', () => {
   const tableOf = () => new RangeTombstones(1_000, { rangeTombstonesFoldedTotal: 0 })
-  const [own, ofPeer] = [tableOf(), tableOf()]
+  const own = tableOf()
+  const ofPeer = tableOf()
   own.add({ kind: 'prefix', namespace: 'n', text: '', stamp: 5, atMs: 100 }, 100)
   const told = own.addedTotal
   own.prolong(5_000)

@@ -71,7 +71,8 @@ describe('the log of a partition', () => {
   })
 
   it('is the same at a follower, which may get older entries later', () => {
-    const [store, follower] = [filled(), new Store({ bytesMax: 1e9, stats: new Stats(), random: seededRandom(2) })]
+    const store = filled()
+    const follower = new Store({ bytesMax: 1e9, stats: new Stats(), random: seededRandom(2) })
     const changes = changesOf(store)
     for (const change of [...changes.slice(9), ...changes.slice(0, 9)]) follower.follow(change, 1)
     expect(changesOf(follower)).toEqual(changes)

@@ -104,10 +104,12 @@ describe('a slab', () => {
 
   it('fills the holes of overwrites whose length varies, and so copies few cells', () => {
     const random = seededRandom('overwrites')
-    const [keys, overwrites] = [5_000, 20_000]
+    const keys = 5_000
+    const overwrites = 20_000
     for (let id = 1; id <= keys; id++) add(id, 100 + random.integer(40))
     for (let done = 0; done < overwrites; done++) {
-      const [id, words] = [1 + random.integer(keys), 100 + random.integer(40)]
+      const id = 1 + random.integer(keys)
+      const words = 100 + random.integer(40)
       remove(id)
       add(id, words)
       slab.compact(words)

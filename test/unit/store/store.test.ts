@@ -215,7 +215,8 @@ describe('the memory of a large value', () => {
   })
 
   it('stays until a batch for a follower is released', () => {
-    const [store, copies] = [storeWithLarge(), new CopyArena()]
+    const store = storeWithLarge()
+    const copies = new CopyArena()
     const { changes } = store.changesIn({ partition: 0, rank: 0, after: 0, below: 0, from: 0, copy: copies.copy }, 1e6)
     const { bytes } = changes[0]!.record
     store.put(record('s0'))

@@ -24,7 +24,9 @@ beforeEach(() => {
 })
 
 const tagged = (tags: readonly string[]): LifetimeTerms => ({
-  ...{ revalidateMs: 0, staleMs: 0, ahead: 0 },
+  revalidateMs: 0,
+  staleMs: 0,
+  ahead: 0,
   tags: encodeTags(tags, 'tags')
 })
 
@@ -130,7 +132,8 @@ describe('a tag tombstone', () => {
     const other = new Store({ bytesMax: 1e6, stats, random: seededRandom(1) })
     other.tombstoneAdded.on(one => added.push(one))
     const atMs = NOW_MS + 200
-    const [lower, latest] = [tombstone('a', 7, { atMs }), tombstone('a', 9, { atMs })]
+    const lower = tombstone('a', 7, { atMs })
+    const latest = tombstone('a', 9, { atMs })
     other.mergeRangeTombstones([tombstone('a', 9), lower, tombstone('a', 8), latest], atMs)
     expect(other.rangeTombstonesSince().tombstones).toEqual([latest])
     expect(added.map(({ stamp }) => stamp)).toEqual([9])

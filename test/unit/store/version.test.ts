@@ -170,7 +170,8 @@ describe('a time of the mesh clock', () => {
 it('the highest of ten unsteady clocks stays near the real time for three months, and never goes back', () => {
   const members = Array.from({ length: 10 }, clocks)
   const latestMs = (): number => Math.max(...members.map(({ mesh }) => mesh.now()))
-  const [startMs, start] = [latestMs(), new ManualClock()]
+  const startMs = latestMs()
+  const start = new ManualClock()
   const endMs = 90 * 86_400_000
   let backMs = 0
   for (const { mesh } of members) mesh.stamp()

@@ -68,7 +68,8 @@ export class Dots {
   }
 
   #drawDot(context, { source, from, to, beginsAt }, { origin, members }, now) {
-    const [asker, holder] = [members.get(to), members.get(from)]
+    const asker = members.get(to)
+const holder = members.get(from)
     if (now < beginsAt || asker === undefined || holder === undefined) return
     const done = (now - beginsAt) / TRAVEL_MS
     const [x, y] = pointOn(source, done, asker.circle, holder.store, origin)
@@ -90,7 +91,8 @@ function pointOn(source, done, circle, store, origin) {
   const eased = done * done * (3 - 2 * done)
   // Ways between members are bent, so that none leads through the database.
   const bend = source === 'load' || source === 'local' ? 0 : 0.7 * Math.sin(Math.PI * done) * 0.35
-  const [dx, dy] = [circle[0] - begin[0], circle[1] - begin[1]]
+  const dx = circle[0] - begin[0]
+const dy = circle[1] - begin[1]
   return [begin[0] + dx * eased - dy * bend, begin[1] + dy * eased + dx * bend]
 }
 

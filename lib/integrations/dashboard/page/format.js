@@ -1,6 +1,8 @@
 /** Numbers and times as people read them, and the elements that show them. */
 
-const [KB, MB, GB] = [1024, 1024 ** 2, 1024 ** 3]
+const KB = 1024
+const MB = 1024 ** 2
+const GB = 1024 ** 3
 const TIME_UNITS = [
   [86_400_000, 'days'],
   [3_600_000, 'h'],

@@ -2,7 +2,9 @@
 import { byId, element, keyText, timeText } from './format.js'
 
 const form = byId('key-form')
-const [cacheChoice, keyInput, report] = [byId('key-cache'), byId('key-key'), byId('key-report')]
+const cacheChoice = byId('key-cache')
+const keyInput = byId('key-key')
+const report = byId('key-report')
 /** The cache that was last asked for a key, and its answer. */
 let example = { cache: undefined, key: '' }
 

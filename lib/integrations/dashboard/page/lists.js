@@ -81,7 +81,10 @@ export class MemberList {
 }
 
 function newRow() {
-  const [name, verdict, details, files] = [element('span'), element('span'), element('p', 'quiet'), element('p', 'quiet')]
+  const name = element('span')
+const verdict = element('span')
+const details = element('p', 'quiet')
+const files = element('p', 'quiet')
   return { row: element('li', '', element('div', 'row', name, verdict), details, files), name, verdict, details, files }
 }
 

@@ -88,7 +88,8 @@ export class Ring {
     const places = new Map()
     for (const [id, { middle, departedAt }] of this.#members) {
       if (departedAt !== undefined) continue
-      const [cos, sin] = [Math.cos(middle), Math.sin(middle)]
+      const cos = Math.cos(middle)
+const sin = Math.sin(middle)
       places.set(id, { circle: [x + circleAt * cos, y + circleAt * sin], store: [x + radius * cos, y + radius * sin] })
     }
     return { origin: [x, y], members: places }
@@ -167,7 +168,8 @@ export class Ring {
   }
 
   #drawMember({ facts, middle, span, joinedAt, departedAt, ...shapes }, { x, y, radius, circleAt, circle }, label) {
-    const [cos, sin] = [Math.cos(middle), Math.sin(middle)]
+    const cos = Math.cos(middle)
+const sin = Math.sin(middle)
     shapes.arc.setAttribute('d', arcPath(x, y, radius, middle - span / 2, middle + span / 2))
     place(shapes.node, 'c', x + circleAt * cos, y + circleAt * sin)
     shapes.node.setAttribute('r', circle)
@@ -177,7 +179,8 @@ export class Ring {
     const state = stateOf(facts, joinedAt, departedAt)
     shapes.group.setAttribute('class', `member ${state}`)
     const anchor = cos > 0.25 ? 'start' : cos < -0.25 ? 'end' : 'middle'
-    const [textX, textY] = [x + (radius + 18) * cos, y + (radius + 28) * sin]
+    const textX = x + (radius + 18) * cos
+const textY = y + (radius + 28) * sin
     const letters = Math.floor((anchor === 'middle' ? x : x - Math.abs(textX - x)) / LETTER)
     const { lines = 0, host, count } = label ?? {}
     const texts =

@@ -152,7 +152,8 @@ describe('SRV', () => {
 
   it('has targets that the transport dials by their name', async () => {
     const init = { mesh: 'dns', secrets: [], listen: true }
-    const [a, b] = [(await adapters(init)).transport, (await adapters(init)).transport]
+    const a = (await adapters(init)).transport
+    const b = (await adapters(init)).transport
     const events = { onUp: () => {}, onDown: () => {}, onFrame: () => {}, onDrain: () => {} }
     try {
       const [address] = await a.start(events)

@@ -25,7 +25,8 @@ describe('a large value', () => {
     ['Buffer', Buffer.from(PAGE)],
     ['Uint8Array', new Uint8Array(8_000)]
   ])('shrinks, and is decoded with and without the option: %s', (_, value) => {
-    const [bytes, plain] = [on.encode(value, AT), off.encode(value, AT)]
+    const bytes = on.encode(value, AT)
+    const plain = off.encode(value, AT)
     expect(plain).toEqual(defaultCodec.encode(value, AT))
     expect(bytes.length).toBeLessThan(plain.length / 10)
     expect(uncompressedLength(bytes)).toBe(plain.length)

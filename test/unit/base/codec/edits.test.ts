@@ -5,12 +5,11 @@ import { Dice } from '../../../property/fuzz/dice.ts'
 it('edits a list like splice', () => {
   const dice = new Dice('list edits')
   for (let round = 0; round < 500; round++) {
-    const [list, expected] = [
-      [1, 2, 3],
-      [1, 2, 3]
-    ]
+    const list = [1, 2, 3]
+    const expected = [1, 2, 3]
     const edits = Array.from({ length: dice.below(20) }, () => {
-      const [at, removed] = [dice.pick([0, dice.below(expected.length + 1)]), dice.below(3)]
+      const at = dice.pick([0, dice.below(expected.length + 1)])
+      const removed = dice.below(3)
       const items = Array.from({ length: dice.below(4) }, () => dice.below(1_000))
       expected.splice(at, removed, ...items)
       return [at, removed, ...items]

@@ -57,7 +57,8 @@ describe('events of keys', () => {
       loadError: false
     })
     evict('before')
-    const [one, other] = [listen('evict', () => received.push(1)), listen('evict', () => received.push(2))]
+    const one = listen('evict', () => received.push(1))
+    const other = listen('evict', () => received.push(2))
     expect(cacheEvents.hasSubscribers).toEqual({
       load: false,
       invalidate: false,

@@ -32,7 +32,10 @@ async function readFive(end: Reply | CallFailed, loader?: ManyRequest['loader'])
     }
   } as unknown as RpcClient
   const many = new BatchReader({
-    ...{ clock, client, primary: fake(), callTracker: new CallTracker() },
+    clock,
+    client,
+    primary: fake(),
+    callTracker: new CallTracker(),
     topology: fakeTopology({
       partitionOf: () => 0,
       primaryOf: () => 'peer',
@@ -40,20 +43,24 @@ async function readFive(end: Reply | CallFailed, loader?: ManyRequest['loader'])
       isHealthy: () => true,
       nameOf: id => id
     }),
-    ...{ readCoalescer: fake(), near: fake(), monotonicReads: fake({ seen: () => {} }) },
+    readCoalescer: fake(),
+    near: fake(),
+    monotonicReads: fake({ seen: () => {} }),
     // Too short for a pause after `overloaded`.
     timeoutMs: 50
   })
   const ask: ManyRequest = {
-    ...{ definition, signal: undefined, timeoutMs: undefined, beganMs: 0 },
-    ...{
-      ...STORED,
-      keys: KEYS,
-      encodedKeys: KEYS.map(key => `s${key}`),
-      from: undefined,
-      budget: new ValueBudget()
-    },
-    ...{ loader, keepsNear: true },
+    definition,
+    signal: undefined,
+    timeoutMs: undefined,
+    beganMs: 0,
+    ...STORED,
+    keys: KEYS,
+    encodedKeys: KEYS.map(key => `s${key}`),
+    from: undefined,
+    budget: new ValueBudget(),
+    loader,
+    keepsNear: true,
     nearFirstReader: fake({
       nearEntry: () => undefined,
       asking: () => false,

@@ -19,7 +19,9 @@ it.each([
 ])(
   'gives a large value to the many callers of member %i over several turns (compress: %s)',
   async (index, compress) => {
-    let [workedMs, inTurn, mostInTurn] = [0, 0, 0]
+    let workedMs = 0
+    let inTurn = 0
+    let mostInTurn = 0
     // Work takes no time in the simulator. Here each copy takes 100 ms.
     const { clockOf } = World.prototype
     plant(World.prototype, 'clockOf', function (this: World, process: Process) {
@@ -69,7 +71,8 @@ it('keeps up with callers that need 100 ms in each turn', async () => {
 
 /** Each caller needs 100 ms for its copy. Returns when the first one has it. */
 async function callersInLine(options?: GetOptions) {
-  let [workedMs, served] = [0, 0]
+  let workedMs = 0
+  let served = 0
   const { clockOf } = World.prototype
   plant(World.prototype, 'clockOf', function (this: World, process: Process) {
     const clock = clockOf.call(this, process)

@@ -75,7 +75,8 @@ describe('changes that begin in one turn', () => {
   })
 
   it('all learn of a failure, except for those that have an answer', async () => {
-    const [first, second] = [send('k1'), send('k2')]
+    const first = send('k1')
+    const second = send('k2')
     await turn()
     sent[0]?.part({ type: 'changed', last: false, replies: [written(0)] })
     const lost = new CallFailed('lost', true)

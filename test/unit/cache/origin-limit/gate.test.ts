@@ -122,7 +122,8 @@ describe('a gate', () => {
 
   it('keeps the place of a call that has a user again before its turn', async () => {
     declare({ loadConcurrency: 3 })
-    const [abandoned, popular] = [call('abandoned'), call('popular')]
+    const abandoned = call('abandoned')
+    const popular = call('popular')
     call('later')
     for (const one of [abandoned, popular]) one.setUrgency('refresh')
     popular.setUrgency('user')

@@ -8,9 +8,14 @@ import { record } from '../../../support/member-record.ts'
 
 function permitsIn(world: World): OriginPermits {
   return new OriginPermits({
-    ...{ self: 'a', clock: world.clockOf(new Process('a', 0)), stats: new Stats(), server: new FakeServer() },
+    self: 'a',
+    clock: world.clockOf(new Process('a', 0)),
+    stats: new Stats(),
+    server: new FakeServer(),
     topology: fakeTopology({ primaryOfKey: () => 'a', members: () => [record('a')] }, { self: 'a' }),
-    ...{ links: fake({ listen: () => {} }), outbox: fake(), client: fake() }
+    links: fake({ listen: () => {} }),
+    outbox: fake(),
+    client: fake()
   })
 }
 

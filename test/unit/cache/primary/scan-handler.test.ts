@@ -19,7 +19,9 @@ beforeEach(() => {
   syncing = undefined
   server = new FakeServer()
   new ScanHandler({
-    ...{ server, store, stats: new Stats() },
+    server,
+    store,
+    stats: new Stats(),
     meshClock: fake({ now: () => 5 }),
     replicator: { isSyncing: partition => partition === syncing, whenReady: () => false },
     topology: fakeTopology({ isPrimaryOf: at => isPrimaryOf(at), viewHash: () => 7 })

@@ -30,7 +30,9 @@ beforeEach(() => {
   server = new FakeServer(stats)
   server.admitBy({ isCertain: () => isCertain, whenRefuted: () => undefined })
   new WriteHandler({
-    ...{ clock, meshClock, server, stats },
+    meshClock,
+    server,
+    stats,
     topology: fakeTopology({
       partitionOf: () => 1,
       isPrimaryOf: () => isPrimary,

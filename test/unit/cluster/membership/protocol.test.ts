@@ -121,7 +121,8 @@ describe('a record from another member', () => {
   })
 
   it('that calls a linked member dead is accepted after that time, or when the link is down', () => {
-    const [t, u] = [new TestMember(), new TestMember()]
+    const t = new TestMember()
+    const u = new TestMember()
     for (const table of [t, u]) {
       table.up('a')
       table.gossip('b', record('a', { status: 'dead' }))

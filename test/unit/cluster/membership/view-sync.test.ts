@@ -20,7 +20,8 @@ function exchangeMessages(between: Record<string, TestMember>, effects: readonly
 
 describe('a view sync', () => {
   it('begins with a hash, is answered by a digest, and ends with the records that each side lacked', () => {
-    const [m, a] = [new TestMember(), new TestMember({ id: 'a', addresses: ['a:1'] })]
+    const m = new TestMember()
+    const a = new TestMember({ id: 'a', addresses: ['a:1'] })
     m.meet('p', 'r')
     m.up('q', { incarnation: 2 })
     a.meet('q', 'r')
@@ -36,13 +37,15 @@ describe('a view sync', () => {
   })
 
   it('completes after the digest if the views are equal', () => {
-    const [m, a] = [new TestMember(), new TestMember({ id: 'a', addresses: ['a:1'] })]
+    const m = new TestMember()
+    const a = new TestMember({ id: 'a', addresses: ['a:1'] })
     a.up('m')
     expect(exchangeMessages({ m, a }, m.linkUp('a'), 'm')).toEqual(['view', 'digest'])
   })
 
   it('does not add members that the sender has no link to, but starts a dial', () => {
-    const [m, a] = [new TestMember(), new TestMember({ id: 'a', addresses: ['a:1'] })]
+    const m = new TestMember()
+    const a = new TestMember({ id: 'a', addresses: ['a:1'] })
     m.gossip('x', record('p'))
     a.up('m')
     exchangeMessages({ m, a }, m.linkUp('a'), 'm')
@@ -51,7 +54,8 @@ describe('a view sync', () => {
   })
 
   it('tells a member that it counts as dead, and ends with its refutation', () => {
-    const [m, a] = [new TestMember(), new TestMember({ id: 'a', addresses: ['a:1'] })]
+    const m = new TestMember()
+    const a = new TestMember({ id: 'a', addresses: ['a:1'] })
     m.gossip('x', record('a'))
     m.gossip('x', record('a', { status: 'dead' }))
     a.up('m')

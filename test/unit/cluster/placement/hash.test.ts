@@ -43,7 +43,8 @@ describe('HalfSipHash-2-4', () => {
 
 describe('salts', () => {
   it('differ by name and by the salt that they are within', () => {
-    const [shop, other] = [saltOf('shop'), saltOf('other')]
+    const shop = saltOf('shop')
+    const other = saltOf('other')
     const salts = [shop, saltOf('shoq'), saltOf('products', shop), saltOf('products', other), saltOf('', shop)]
     expect(new Set(salts.map(({ low, high }) => `${low} ${high}`)).size).toBe(salts.length)
   })

@@ -58,7 +58,8 @@ describe('buildTable', () => {
 
 describe('partitionOf', () => {
   it('spreads keys over all partitions, differently for each cache', { tags: ['long'] }, () => {
-    const [a, b] = [saltOf('products', SALT), saltOf('users', SALT)]
+    const a = saltOf('products', SALT)
+    const b = saltOf('users', SALT)
     const filled = new Set<number>()
     let same = 0
     for (let i = 0; i < 200_000; i++) {

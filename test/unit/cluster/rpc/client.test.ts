@@ -66,7 +66,8 @@ describe('a call', () => {
 
   it('has more time for an unread reply if this process was blocked at the deadline', async () => {
     const { clock, client, ask } = setup()
-    const [answered, silent] = [ask(), ask()]
+    const answered = ask()
+    const silent = ask()
     clock.endTurn()
     clock.pause(2_500)
     client.reply('peer', 1, { type: 'absent' })
@@ -290,7 +291,8 @@ describe('a call that is answered at once by a healthy peer', () => {
 
   it('reports nothing if a reply comes in time, or if a load runs', () => {
     const { clock, client, told, ends, ask } = watched()
-    const [answered, loading] = [ask('answered'), ask('loading')]
+    const answered = ask('answered')
+    const loading = ask('loading')
     clock.endTurn()
     clock.pass(10)
     client.heard('peer', clock.monotonic())

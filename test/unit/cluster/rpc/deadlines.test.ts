@@ -44,7 +44,8 @@ describe('deadlines', () => {
 
   it('count from the last time they were set', () => {
     const { clock, due, deadlines } = setup()
-    const [a, b] = [new Named('a'), new Named('b')]
+    const a = new Named('a')
+    const b = new Named('b')
     deadlines.set(a, 100)
     deadlines.set(b, 100)
     clock.pass(50)
@@ -71,7 +72,8 @@ describe('deadlines', () => {
   it('may be set and cleared within the callback of another', () => {
     const clock = new ManualClock()
     const due: string[] = []
-    const [again, never] = [new Named('again'), new Named('never')]
+    const again = new Named('again')
+    const never = new Named('never')
     const deadlines: DeadlineQueue<Named> = new DeadlineQueue<Named>(clock, wait => {
       due.push(`${wait.name} at ${clock.nowMs - 1_000}`)
       deadlines.clear(never)

@@ -53,7 +53,14 @@ function setup(region = '') {
   const heardAtMs = (peer: string): number => links.heardAtMs(peer)
   const client = new RpcClient({ tracing: noTracing, clock, outbox, stats, heardAtMs })
   const links = new Links({
-    ...{ transport, clock, outbox, client, server, stats, log, throttledLog },
+    transport,
+    clock,
+    outbox,
+    client,
+    server,
+    stats,
+    log,
+    throttledLog,
     meshClock: new MeshClock(clock),
     hello: () => helloOf('self', { region }),
     otherRegions: region === '' ? [] : ['us']
@@ -254,7 +261,8 @@ describe('a received frame', () => {
     const change = { type: 'write', namespace: 'n', key: 'k', bytes: Uint8Array.of(1), ...terms } as const
     return { type: 'change', changes: [{ id, change }] }
   }
-  const [write, writeBehind] = [changeOf('none'), changeOf('behind')]
+  const write = changeOf('none')
+  const writeBehind = changeOf('behind')
   const done: Reply = { type: 'changed', last: true, replies: [] }
 
   it.each<[string, number, Message[], Reply]>([

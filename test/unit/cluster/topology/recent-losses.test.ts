@@ -20,7 +20,9 @@ function lossesOf(lost: ReadonlySet<string>, exited: ReadonlySet<string>, suspec
 const WANTED = { partition: 0, backups: 1, stamp: 0, lifeMs: Number.POSITIVE_INFINITY, isPersisted: false }
 
 it('a key is unknown while its last replica is lost, unless all of its replicas have certainly exited', () => {
-  const [lost, exited, suspects] = [new Set(['a']), new Set<string>(), new Set<string>()]
+  const lost = new Set(['a'])
+  const exited = new Set<string>()
+  const suspects = new Set<string>()
   const losses = lossesOf(lost, exited, suspects)
   losses.tableChanged(held('a', 'b', 'us'), held('us', 'b'))
   expect(losses.unknownMs(WANTED)).toBe(0)
@@ -36,7 +38,8 @@ it('a key is unknown while its last replica is lost, unless all of its replicas 
 })
 
 it('a key is unknown if a member that has got it between two losses is lost, and may come back', () => {
-  const [lost, exited] = [new Set(['a', 'b']), new Set(['a', 'b'])]
+  const lost = new Set(['a', 'b'])
+  const exited = new Set(['a', 'b'])
   const losses = lossesOf(lost, exited)
   losses.tableChanged(held('a', 'b', 'c', 'us'), held('b', 'c', 'us'))
   lost.add('c')
@@ -46,7 +49,8 @@ it('a key is unknown if a member that has got it between two losses is lost, and
 
 it('a table is dropped when its departure is over, even if no other table follows', () => {
   let nowMs = 0
-  const [yes, no] = [() => true, () => false]
+  const yes = () => true
+  const no = () => false
   const deps = { self: 'us', hasDeparted: yes, isSuspect: no, hasExited: no, countMembers: () => 1, nowMs: () => nowMs }
   const losses = new RecentLosses({ ...deps, minMembers: 1, deathDelayMs: () => 0, sinceStallMs })
   const before = held('a', 'b', 'us')
@@ -59,7 +63,9 @@ it('a table is dropped when its departure is over, even if no other table follow
 
 it('reads of old records share one look at the losses, until a new table comes or 100 ms have passed', () => {
   let nowMs = 1_000
-  const [lost, suspects, no] = [new Set(['a']), new Set<string>(), () => false]
+  const lost = new Set(['a'])
+  const suspects = new Set<string>()
+  const no = () => false
   const hasDeparted = vi.fn((id: string) => lost.has(id))
   const isSuspect = (id: string): boolean => suspects.has(id)
   const deps = { self: 'us', hasDeparted, isSuspect, hasExited: no, countMembers: () => 3, nowMs: () => nowMs }

@@ -50,7 +50,8 @@ describe('a caller that waits for a change', () => {
   it('goes on when something has changed, or when its time is up', async () => {
     const clock = new ManualClock()
     const topology = fakeTopology({}, { clock })
-    const [first, second] = [topology.nextChange(100), topology.nextChange(200)]
+    const first = topology.nextChange(100)
+    const second = topology.nextChange(200)
     clock.pass(100)
     await first
     expect(clock.armed).toBe(1)
