@@ -7,6 +7,7 @@ import { promisify } from 'node:util'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { POSTGRES_BIN } from '../e2e/postgres-server.ts'
 import { isInstalled } from './processes.ts'
+import { chartOf } from './production/chart.ts'
 import { DelayLine } from './production/delay-line.ts'
 import { CONTENDERS } from './production/options.ts'
 import { VersionLedger } from './production/version-ledger.ts'
@@ -43,6 +44,29 @@ describe('the version ledger', () => {
   })
 })
 
+describe('the chart', () => {
+  function resultOf(phase: 'warm' | 'cold', roundTripMs: number, oursMs: number[], redisMs: number[]) {
+    const rows = [
+      { contender: 'cachemesh', figures: { 'page p50': oursMs } },
+      { contender: 'ioredis', figures: { 'page p50': redisMs } }
+    ]
+    return { phase, roundTripMs, measured: { title: phase, compared: 'page p50', rows } }
+  }
+
+  it('draws the median of the rounds, on one linear scale for each phase', () => {
+    const svg = chartOf([
+      resultOf('cold', 0.5, [100], [25]),
+      resultOf('cold', 2, [200], [50]),
+      resultOf('warm', 0.5, [9, 0.5, 0.4], [2]),
+      resultOf('warm', 2, [1], [8])
+    ])
+    const bars = [...svg.matchAll(/class="bar \w+".* width="(\d+)".*\n.*>([\d.]+)</g)]
+    const shown = bars.map(([, width, label]) => `${label} ms: ${width}`)
+    const warm = ['0.50 ms: 12', '1.0 ms: 25', '2.0 ms: 49', '8.0 ms: 196']
+    expect(shown).toEqual([...warm, '100 ms: 98', '200 ms: 196', '25 ms: 25', '50 ms: 49'])
+  })
+})
+
 const hasServers = isInstalled('redis-server') && POSTGRES_BIN !== undefined
 if (!hasServers) console.warn('The production benchmark is not run: install the packages redis-server and postgresql.')
 
@@ -68,8 +92,10 @@ describe('the command', { tags: ['long'] }, () => {
     const directory = mkdtempSync(join(tmpdir(), 'production-'))
     onTestFinished(() => rmSync(directory, { recursive: true }))
     const file = join(directory, 'figures.json')
+    const chart = join(directory, 'chart.svg')
     const sizes = '--members 2 --keys 20 --rate 50 --writes 0.02 --warm 0 --rounds 1 --seconds 0.3 --settle 0'
-    await bench(...sizes.split(' '), '--rtt', '2', '--json', file)
+    await bench(...sizes.split(' '), '--rtt', '2', '--json', file, '--chart', chart)
+    expect(readFileSync(chart, 'utf8').match(/class="bar /g)).toHaveLength(4 * CONTENDERS.length)
 
     const cases: Case[] = JSON.parse(readFileSync(file, 'utf8')).sections[0].cases
     const phases = ['cold', 'warm', 'during a rolling deploy', 'after the deploy']

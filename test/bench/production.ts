@@ -9,18 +9,20 @@
  *
  *     npm run bench -- production                      three contenders at two round trips, about six minutes
  *     npm run bench -- production --only cachemesh --rtt 0.5 --phases warm,deploy,after           about 90 seconds
+ *     npm run bench -- production --chart lib/docs/latency.svg          also draws the chart of README.md
  *
  * `production/options.ts` describes all options. The exit code is 1 if a request has failed.
  */
 import { writeFileSync } from 'node:fs'
 import { Processes } from './processes.ts'
+import { chartOf, type PhaseResult } from './production/chart.ts'
 import { Database } from './production/database.ts'
 import { Deployment } from './production/deployment.ts'
 import { caseOf, type Measurement } from './production/figures.ts'
 import { LoadGenerator } from './production/load-generator.ts'
 import { Network } from './production/network.ts'
 import { type Phase, productionOptions } from './production/options.ts'
-import { type Case, jsonOf, machineLine, printLine, tableOf } from './report.ts'
+import { jsonOf, machineLine, printLine, tableOf } from './report.ts'
 import { interleaved } from './rounds.ts'
 
 /** Read leases expire while a contender waits for its turn. This much unmeasured load renews them. */
@@ -44,11 +46,13 @@ printLine(`${machine}\n${about}`)
 
 const processes = new Processes()
 const database = await Database.start()
-const cases: Case[] = []
+const results: PhaseResult[] = []
 const notes: string[] = []
 for (const roundTripMs of options.roundTripsMs) await measureAt(roundTripMs)
 
 for (const note of notes) printLine(`\n${note}`)
+const cases = results.map(({ measured }) => measured)
+if (options.chart !== undefined) writeFileSync(options.chart, chartOf(results))
 if (options.json !== undefined)
   writeFileSync(options.json, jsonOf([{ section: 'production', about, cases, notes }], { machine }))
 process.exit(notes.length === 0 ? 0 : 1)
@@ -61,7 +65,7 @@ async function measureAt(roundTripMs: number): Promise<void> {
   await runPhases(contenders, (phase, rounds) => {
     if (!options.phases.includes(phase)) return
     const measured = caseOf(phase, roundTripMs, rounds)
-    cases.push(measured)
+    results.push({ phase, roundTripMs, measured })
     printLine(`\n${tableOf(measured)}`)
   })
   for (const [name, { load }] of contenders)

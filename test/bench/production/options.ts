@@ -27,6 +27,7 @@ export interface ProductionOptions {
   /** Whether the new members of a deploy accept requests without waiting for `mesh.ready`. */
   readonly skipsReady: boolean
   readonly json: string | undefined
+  readonly chart: string | undefined
 }
 
 /** With more processes, the pools of three contenders would exceed the 100 connections that PostgreSQL allows. */
@@ -45,7 +46,8 @@ const USAGE = `Usage: npm run bench -- production [options]
   --seconds N           measured in the cold phase, in each warm turn, and after the deploy (4)
   --settle SECONDS      from the end of the deploy to the phase after it (10)
   --skip-ready          new members accept requests without waiting for mesh.ready({ warm: 0.9 })
-  --json FILE           also write the figures to this file`
+  --json FILE           also write the figures to this file
+  --chart FILE          also draw the median latencies into this SVG file`
 
 export function productionOptions(): ProductionOptions {
   const text = { type: 'string' } as const
@@ -63,7 +65,8 @@ export function productionOptions(): ProductionOptions {
       seconds: { ...text, default: '4' },
       settle: { ...text, default: '10' },
       'skip-ready': { type: 'boolean', default: false },
-      json: text
+      json: text,
+      chart: text
     },
     USAGE
   )
@@ -80,7 +83,8 @@ export function productionOptions(): ProductionOptions {
     measureMs: 1_000 * numberOption('seconds', given.seconds, { min: 0.1, max: 60 }, USAGE),
     settleMs: 1_000 * numberOption('settle', given.settle, { min: 0, max: 300 }, USAGE),
     skipsReady: given['skip-ready'],
-    json: given.json
+    json: given.json,
+    chart: given.chart
   }
   checkPrograms(options.contenders)
   return options
