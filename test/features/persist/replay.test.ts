@@ -26,13 +26,13 @@ function afterClears(): { store: Store; replay: Replay } {
   } as const
   for (let i = 0; i < RECORDS; i++)
     store.put({ ...record, key: `s${i}.`, expiresAtMs: 1e9, negative: false, isForRegions: false, regions: 'none' })
-  const partitions = { removals: { emptied: new Signal(), purged: new Signal() } }
+  const replicator = { purgeTracker: { emptied: new Signal(), purged: new Signal() } }
   const clock = { after: (_: number, fn: () => void) => fn(), wall: () => Date.now() }
   const replay = new Replay({
     isVoid: () => false,
     dedupTable: new DedupTable(),
     store,
-    partitions,
+    replicator,
     clock,
     meshClock: { now: () => 1e6, hearFiles: () => true }
   } as unknown as ReplayDeps)
@@ -76,11 +76,11 @@ it('no cleared record is left at the end of the files', { tags: ['long'] }, asyn
 it('no deleted value comes back from a partition that did not fit in memory', () => {
   const store = new Store({ bytesMax: 100_000, stats: new Stats(), random: seededRandom(1) })
   store.setRole(0, false)
-  const partitions = { removals: { emptied: new Signal(), purged: new Signal() } }
+  const replicator = { purgeTracker: { emptied: new Signal(), purged: new Signal() } }
   const replay = new Replay({
     isVoid: () => false,
     store,
-    partitions,
+    replicator,
     dedupTable: new DedupTable()
   } as unknown as ReplayDeps)
   let position = 0

@@ -16,7 +16,12 @@ function registry(): { declare: (options: object) => Merge | undefined; detached
   const definitions: CacheDefinition[] = []
   const catalog = new CacheCatalog()
   catalog.declared.on(definition => definitions.push(definition))
-  const caches = new CacheRegistry({ detach, log: noLog, shortTtls: new ShortTtlWarning(noLog), catalog } as never)
+  const caches = new CacheRegistry({
+    detach,
+    log: noLog,
+    shortTtlWarning: new ShortTtlWarning(noLog),
+    catalog
+  } as never)
   const declare = (options: object): Merge | undefined => {
     caches.cache('products', { ttl: '1h', ...options } as never)
     return definitions.at(-1)?.merge

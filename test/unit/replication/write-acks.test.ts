@@ -8,7 +8,7 @@ it('a write from the smaller side of a split is confirmed only when the returned
   let hearsEnough = false
   const topology = { replicasOf: () => ['self', 'backup'], isSuspect: () => false, hearsEnough: () => hearsEnough }
   const acks = new WriteAcks({ topology, clock: new ManualClock() } as unknown as WriteAcksDeps)
-  const partition = { role: 'primary', isComplete: true, followers: { heldOf: () => 1 } }
+  const partition = { role: 'primary', isComplete: true, progressTracker: { heldOf: () => 1 } }
   const onEnd = vi.fn()
   const write = { namespace: 'carts', key: 'k', backups: 1, backupAcks: 1, position: 1 }
   acks.begin(partition as unknown as Partition, write, 5_000, onEnd, () => {})
@@ -28,7 +28,7 @@ it('writes that wait for a silent follower are not checked one by one, hold up n
   const acks = new WriteAcks({ topology, clock: new ManualClock() } as unknown as WriteAcksDeps)
   let held = 0
   const heldOf = vi.fn((id: string) => (id === 'quick' ? held : 0))
-  const partition = { role: 'primary', followers: { heldOf } } as unknown as Partition
+  const partition = { role: 'primary', progressTracker: { heldOf } } as unknown as Partition
   const ended: number[] = []
   for (let position = 1; position <= 1_000; position++) {
     const write = { namespace: 'n', key: 'k', backups: 2, backupAcks: position % 400 === 0 ? 1 : 2, position }
