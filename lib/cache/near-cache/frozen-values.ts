@@ -1,26 +1,26 @@
 /**
- * The decoded values that callers share in caches with `values: 'frozen'`.
+ * Caches decoded values, so that callers can share one frozen object in caches with `values: 'frozen'`.
  *
- * This is only a memo of the decoder. A read first finds a near copy or an own record, and then looks here for the same
- * version. So an entry answers no read by itself, and needs no lease.
+ * This only memoizes the decoder. A read first finds a near copy or a record in the local store, and then looks up that
+ * version here. An entry never serves a read by itself, so it needs no lease.
  */
 import { LRUCache } from 'lru-cache'
 import { freeze } from '../../base/codec/values.ts'
 import { Signal } from '../../base/signal.ts'
 import type { MemoryBudget } from './memory-budget.ts'
 
-/** The heap that an entry takes, without its value and the characters of its key. */
+/** Estimated heap size of an entry, excluding its value and the characters of its key. */
 const ENTRY_BYTES = 200
-/** About what V8 needs for a part of a value, without its characters and its own parts. */
+/** Estimated heap size of one node of a value, excluding its characters and its children. */
 const HEAP_BYTES = { scalar: 8, text: 24, object: 56 } as const
-/** No version has this stamp. */
+/** The stamp of an outdated entry. It matches no real version. */
 const OUTDATED = -1
 
 /** One version of a key. */
 export interface VersionedKey {
   readonly namespace: string
   readonly key: string
-  /** Of the key. Each cache has its own seed. */
+  /** The hash of the key. Each cache has its own seed. */
   readonly hash: number
   readonly stamp: number
 }
@@ -33,7 +33,7 @@ interface FrozenValue {
 }
 
 export class FrozenValues {
-  /** A value was added. */
+  /** Emitted after a value was added. */
   readonly grown = new Signal<void>()
   readonly #budget: MemoryBudget
   /** By the hash of the key. Two keys with the same hash replace each other. */
@@ -62,8 +62,9 @@ export class FrozenValues {
   }
 
   /**
-   * The key has new bytes. Its stamp may be the same, because both sides of a split can issue it. The entry is not
-   * deleted, because a large `Map` is slow if one key comes and goes.
+   * Invalidates the entry of a key that has new bytes. Comparing stamps is not enough, because both sides of a split
+   * can issue the same stamp. The entry is marked instead of deleted, because a large `Map` is slow if one key is
+   * repeatedly deleted and added.
    */
   outdate(hash: number): void {
     const known = this.#values.size === 0 ? undefined : this.#values.peek(hash)
@@ -76,7 +77,10 @@ export class FrozenValues {
   }
 }
 
-/** The value is frozen, so it has only plain objects and lists, and no cycle. */
+/**
+ * Estimates the heap size of a value. It was frozen successfully, so it has only plain objects and arrays, and no
+ * cycle.
+ */
 function heapBytesOf(value: unknown): number {
   if (typeof value === 'string') return HEAP_BYTES.text + value.length
   if (typeof value !== 'object' || value === null) return HEAP_BYTES.scalar

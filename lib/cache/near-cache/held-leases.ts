@@ -1,8 +1,10 @@
 /**
- * The read leases that this member holds, and the lease under which the copies of each partition stand (near-cache.md N2).
+ * Tracks the read leases that this member holds, and which lease covers the copies of each partition (near-cache.md
+ * N2).
  *
- * Copies end in groups: all of a primary when its lease ends, and all of a partition when that moves. Neither needs a
- * search. A copy only stores the *generation* of its partition, and is void once the partition has another one.
+ * Copies are invalidated in bulk: all from one primary when its lease ends, and all of one partition when it moves. To
+ * avoid a scan, each partition has a *generation* number, and each copy stores the generation in which it was made. A
+ * copy is *void* if its partition now has another generation, or no valid lease.
  */
 import type { PeerId } from '../../base/ports/transport.ts'
 import { PARTITIONS } from '../../cluster/placement/hash.ts'
@@ -11,11 +13,11 @@ import { PARTITIONS } from '../../cluster/placement/hash.ts'
 export interface HeldLease {
   readonly primary: PeerId
   readonly id: number
-  /** By the monotonic clock. */
+  /** When the lease expires, by the monotonic clock. */
   untilMs: number
-  /** How far the wall clock was ahead of that when the lease began. It gains on it while the machine sleeps. */
+  /** Wall clock minus monotonic clock when the lease began. The difference grows while the machine sleeps. */
   readonly wallLeadMs: number
-  /** Unlike an expired lease, it is never renewed. */
+  /** The lease has ended for good. An expired lease can still be renewed, but an ended one cannot. */
   isEnded: boolean
 }
 
@@ -24,7 +26,7 @@ export class HeldLeases {
   readonly #byPartition = new Array<HeldLease | undefined>(PARTITIONS).fill(undefined)
   readonly #generations = new Int32Array(PARTITIONS)
 
-  /** The lease with this id. If it is a new one, the previous lease of this primary ends. */
+  /** Returns the lease with this id. If the id is new, the previous lease from this primary ends. */
   getOrBegin(primary: PeerId, id: number, wallLeadMs: number): HeldLease {
     const known = this.#byPrimary.get(primary)
     if (known?.id === id) return known
@@ -34,7 +36,10 @@ export class HeldLeases {
     return lease
   }
 
-  /** Returns the generation for a new copy. The copies that the partition had under another lease become void. */
+  /**
+   * Puts the partition under this lease, and returns the generation for a new copy. Copies that were made under another
+   * lease become void.
+   */
   attach(partition: number, lease: HeldLease): number {
     if (this.#byPartition[partition] !== lease) {
       this.#byPartition[partition] = lease
@@ -49,7 +54,7 @@ export class HeldLeases {
     return this.#generations[partition] === generation && lease?.isEnded === false ? lease : undefined
   }
 
-  /** Voids the copies of a partition, unless they are from its next primary already. */
+  /** Voids the copies of a partition if they came from this primary. They may already be from its successor. */
   detach(partition: number, primary: PeerId): void {
     if (this.#byPartition[partition]?.primary === primary) this.#byPartition[partition] = undefined
   }

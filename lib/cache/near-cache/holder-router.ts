@@ -1,12 +1,12 @@
 /**
- * Chooses the path from a primary to each holder of near copies (near-cache.md N8).
+ * Routes a primary's invalidations and fills to each holder of near copies (near-cache.md N8).
  *
  *   a holder without a data thread      ─▶ link to the holder
  *   a holder with `thread: true`        ─▶ link to its thread ─▶ mailbox
  *   the application of this very thread ─▶ mailbox
  *
- * A thread confirms invalidations while its application is blocked. If the thread is unavailable, the holder confirms
- * them itself. Messages may be reordered when the path changes, so a copy accepts no version below its own.
+ * A data thread can confirm invalidations while its application is blocked. If the thread is unavailable, messages go
+ * to the holder itself. A change of route can reorder messages, so a copy rejects any version below its own.
  */
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { MessageOf } from '../../cluster/rpc/messages.ts'
@@ -17,7 +17,7 @@ export type HolderRouterDeps = Pick<Context, 'links' | 'outbox' | 'topology'>
 
 interface LocalHolder {
   readonly holder: PeerId
-  /** When this returns, the holder applies the message before its next read. */
+  /** Once this returns, the holder is guaranteed to apply the message before its next read. */
   readonly deliver: (message: HolderMessage) => void
 }
 
@@ -45,12 +45,14 @@ export class HolderRouter {
     this.#holderByThread.delete(thread)
   }
 
-  /** This member is the data thread of the holder. */
+  /** Registers the application whose data thread this member is. */
   setLocalHolder(local: LocalHolder): void {
     this.#local = local
   }
 
-  /** The holder for which a confirmation from this peer counts. */
+  /**
+   * The holder on whose behalf this peer confirms: its application if it is a data thread, otherwise the peer itself.
+   */
   holderBehind(peer: PeerId): PeerId {
     return this.#holderByThread.get(peer) ?? peer
   }
@@ -65,7 +67,10 @@ export class HolderRouter {
     return 'sent'
   }
 
-  /** A thread leaves before its application, and would lose the invalidations that are in flight by then. */
+  /**
+   * A thread shuts down before its application, and invalidations in flight to it would be lost. It is therefore used
+   * only while its status is `alive`.
+   */
   #recipientFor(holder: PeerId): PeerId {
     const thread = this.#threadByHolder.get(holder)
     return thread !== undefined && this.#deps.topology.recordOf(thread)?.status === 'alive' ? thread : holder

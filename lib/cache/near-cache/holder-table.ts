@@ -1,9 +1,9 @@
 /**
- * The keys of this primary that other members hold near copies of: who holds each one, and how often it is read.
- * `read-lease-manager.ts` uses the first to send invalidations, and the second tells a refill which keys are popular.
+ * The primary's table of keys that other members hold near copies of. For each key it tracks the holders, to which
+ * `read-lease-manager.ts` sends invalidations, and the number of reads, by which refills choose popular keys.
  *
- * A key leaves the table when the memory budget has no room for it, or when nobody has read it for as long as a copy can
- * last. So a copy that was fetched and never read costs its primary nothing after that time.
+ * A key is removed when the table exceeds its memory budget, or when it has not been read for the maximum life of a
+ * copy. After that time, a copy that was fetched and never read costs its primary nothing.
  */
 import { LRUCache } from 'lru-cache'
 import { recordName } from '../../base/bytes.ts'
@@ -15,28 +15,28 @@ import type { MemoryBudget } from './memory-budget.ts'
 import { copyLifeMs } from './near-cache.ts'
 import type { ReadLease } from './read-lease.ts'
 
-/** The heap that a key takes in the table, without its characters. */
+/** Estimated heap size of an entry, excluding the characters of its name. */
 const HELD_KEY_BYTES = 320
-/** A key that was read only once may be part of a scan. */
+/** A key counts as popular from this number of reads. A single read may be part of a scan. */
 const POPULAR_READS_MIN = 2
-/** A search for popular keys looks only at so many of the most recently read ones. That bounds its turn. */
+/** A search for popular keys checks only this many of the most recently read keys, to bound the time that it blocks. */
 const SEARCHED_KEYS_MAX = 65_536
 const EXPIRED_KEYS_PER_TURN = 512
 const EXPIRY_PAUSE_MS = 50
-/** The count fits into a field of a message, and needs no heap number. */
+/** Caps the read count, so that it fits into a message field and stays a small integer in V8. */
 const READS_MAX = 2 ** 30
 
 export type PlacedRecordKey = Pick<StoredRecord, 'namespace' | 'key' | 'partition'>
 
 export interface HeldKey extends PlacedRecordKey {
   leases: readonly ReadLease[]
-  /** The number of the primary's last invalidation, of any key, when it last granted a copy of this one. */
+  /** The sequence number of the primary's latest invalidation (of any key) when this key was last granted. */
   grantedAfter: number
   /** The last message to the holders has emptied their copies. */
   isEmpty: boolean
-  /** The reads of other members that this primary knows of. Refills do not count. */
+  /** Reads by other members, including the reported reads of their copies. Refills do not count. */
   reads: number
-  /** Without a further read, the key leaves the table at this time of the mesh clock. */
+  /** When the entry expires unless the key is read again, by the mesh clock. */
   untilMs: number
 }
 
@@ -85,8 +85,8 @@ export class HolderTable {
   }
 
   /**
-   * A member had a copy of this key from the previous primary. Several members report the same inherited count, so the
-   * highest one is taken and not the sum. Such a key evicts no other.
+   * Adds a key that a holder had a copy of under the previous primary. Several holders may report the same inherited
+   * count, so the counts are merged by maximum and not summed. The key is skipped if it would evict another.
    */
   inherit(placed: PlacedRecordKey, { reads, untilMs }: PopularKey): void {
     const { meshClock, memoryBudget } = this.#deps
@@ -98,14 +98,15 @@ export class HolderTable {
     held.untilMs = Math.max(held.untilMs, Math.min(untilMs, meshClock.now() + copyLifeMs(this.#deps)))
   }
 
-  /** The popular keys among the wanted ones, the most read first. */
+  /** The popular keys that match the filter, the most read first. */
   mostRead(isWanted: (held: HeldKey) => boolean): HeldKey[] {
     const nowMs = this.#deps.meshClock.now()
     const found: HeldKey[] = []
     let searched = 0
     for (const held of this.#keys.values()) {
       if (held.reads >= POPULAR_READS_MIN && held.untilMs > nowMs && isWanted(held)) found.push(held)
-      if (++searched === SEARCHED_KEYS_MAX) break
+      searched++
+      if (searched === SEARCHED_KEYS_MAX) break
     }
     return found.sort((a, b) => b.reads - a.reads)
   }
@@ -114,7 +115,7 @@ export class HolderTable {
     const held = { namespace, key, partition, leases: NO_LEASES, grantedAfter: 0, isEmpty: false, reads: 0, untilMs: 0 }
     this.#keys.set(name, held)
     this.#trim()
-    if (this.#cancelExpiry === undefined) this.#expireAfter(copyLifeMs(this.#deps))
+    if (this.#cancelExpiry === undefined) this.#scheduleExpiry(copyLifeMs(this.#deps))
     return this.#keys.peek(name)
   }
 
@@ -122,18 +123,18 @@ export class HolderTable {
     while (this.bytes > this.#deps.memoryBudget.holderTableBytesMax) this.#keys.pop()
   }
 
-  #expireAfter(ms: number): void {
+  #scheduleExpiry(ms: number): void {
     this.#cancelExpiry = this.#deps.clock.after(ms, () => this.#expire())
   }
 
-  /** Removes the least recently read keys until it meets one whose time is not over. */
+  /** Removes expired keys, starting at the least recently read one, and schedules the next run. */
   #expire(): void {
     const nowMs = this.#deps.meshClock.now()
     for (let left = EXPIRED_KEYS_PER_TURN; left > 0 && this.#oldestUntilMs() <= nowMs; left--) this.#keys.pop()
     this.#cancelExpiry = undefined
     if (this.#keys.size === 0) return
     const dueInMs = Math.min(this.#oldestUntilMs() - nowMs, copyLifeMs(this.#deps))
-    this.#expireAfter(Math.max(dueInMs, EXPIRY_PAUSE_MS))
+    this.#scheduleExpiry(Math.max(dueInMs, EXPIRY_PAUSE_MS))
   }
 
   #oldestUntilMs(): number {

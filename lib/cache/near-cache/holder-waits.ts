@@ -1,23 +1,26 @@
 /**
- * Writes and clears that are made, and wait until the holders of near copies have heard of them (near-cache.md N3). A
- * confirmation ends a wait at once. `read-lease-manager.ts` calls `check` for everything that depends on the time.
+ * Holds back the replies to writes and clears that are already applied, until each holder of a near copy has confirmed
+ * its invalidation or its lease has expired (near-cache.md N3).
+ *
+ * The last confirmation completes a wait immediately. Lease expiry and timeouts are detected by `check`, which
+ * `read-lease-manager.ts` calls periodically.
  */
 import { HighChurnMap } from '../../base/high-churn-map.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import type { Invalidation } from './read-lease.ts'
 
-/** For a caller that may have less time than a lease lasts. */
+/** The timeout of a caller whose deadline may come before the leases expire. */
 export interface WaitTerms {
   readonly timeoutMs: number
   /** Called instead of `onEnd`, with a holder that may still return its copy. */
   readonly onTimeout: (holder: PeerId) => void
-  /** Called once, if the holders do not answer at once. */
+  /** Called once, if the wait lasts longer than one check interval. */
   readonly onSlow?: () => void
 }
 
 interface Wait {
-  /** The wait is for the last of them. Each one is removed when it is no longer open. */
+  /** Settled invalidations are popped from the end. The wait is complete when the list is empty. */
   readonly invalidations: Invalidation[]
   readonly beganMs: number
   readonly onEnd: () => void
@@ -42,16 +45,18 @@ export class HolderWaits {
     const beganMs = this.#deps.clock.monotonic()
     const wait = { invalidations: [...invalidations], beganMs, onEnd, terms, isSlow: false }
     this.#waits.set(wait, wait)
-    const onConfirmed = (): void => void this.#awaited(wait)
+    const onConfirmed = (): void => {
+      this.#advance(wait)
+    }
     for (const invalidation of invalidations) invalidation.onConfirmed.push(onConfirmed)
-    this.#awaited(wait)
+    this.#advance(wait)
   }
 
-  /** Ends the waits whose leases have expired, and those that would be late at the next check. */
+  /** Completes the waits whose leases have expired, and times out those whose deadline is before the next check. */
   check(nextInMs: number): void {
     const nowMs = this.#deps.clock.monotonic()
     for (const wait of this.#waits.values()) {
-      const awaited = this.#awaited(wait)
+      const awaited = this.#advance(wait)
       if (awaited === undefined) continue
       const { terms, beganMs } = wait
       if (terms !== undefined && nowMs + nextInMs > beganMs + terms.timeoutMs) {
@@ -65,8 +70,8 @@ export class HolderWaits {
     }
   }
 
-  /** Returns an invalidation that is still open, or ends the wait. */
-  #awaited(wait: Wait): Invalidation | undefined {
+  /** Returns an invalidation that is still open. If there is none, it completes the wait. */
+  #advance(wait: Wait): Invalidation | undefined {
     if (this.#waits.get(wait) === undefined) return undefined
     const { invalidations } = wait
     const nowMs = this.#deps.clock.monotonic()

@@ -1,22 +1,24 @@
 /**
- * Finds the hot keys: the keys of this member that others read most. It needs 64 counters, however many keys there are.
+ * Detects hot keys: the keys of this primary that other members read most. It is a heavy-hitters sketch with 64
+ * counters, regardless of the number of keys.
  *
  *   read ─▶ is its partition read often in this window? ─ no ─▶ done, after one addition
  *             └─ yes ─▶ has the key a counter? ─ yes ─▶ count the read
  *                          └─ no ─▶ it gets one, if its partition was read more often than the key of the lightest one
  *
- * A key can be read often only if its partition is, and nearly all partitions are not. So nearly every read costs one
- * addition, and hashes no string. A counter never shows more reads than there were, so no key is hot by mistake.
+ * A key can be busy only if its partition is, and few partitions are. Most reads therefore cost one addition, and hash
+ * no string. A counter never overestimates the reads, so there are no false positives.
  *
- * A key becomes hot at `HOT_PER_SECOND` reads, if that is also `HOT_TIMES` the mean of all keys. It stays hot down to
- * half of that, so that it does not change all the time.
+ * A key becomes hot at `HOT_PER_SECOND` reads, if that is also `HOT_TIMES` the mean of all keys. To avoid flapping, it
+ * stays hot until its rate falls below half of that threshold.
  *
  * Reads of near copies count too. Their holders report them once in each window (`near-read-reporter.ts`).
  *
- * For the mean, the partitions that were read stand for the keys. In a large cache they are fewer, so fewer keys are
- * hot. The mean is taken of at least `KEYS_MIN` keys. Otherwise no key could be hot in a cache of three.
+ * The number of distinct keys is unknown, so the mean divides by the number of partitions that were read. In a large
+ * cache that overestimates the mean, and fewer keys are hot. The divisor is at least `KEYS_MIN`, because otherwise no
+ * key could be hot in a cache with three keys.
  *
- * Not promised: that the 64 counters belong to the 64 most read keys. Keys far above the rest have one.
+ * The 64 counters are not guaranteed to belong to the 64 most read keys, but a key far above the rest has one.
  */
 
 import { decodeKey, type Key } from '../../base/codec/keys.ts'
@@ -27,29 +29,30 @@ import { cacheNameOf } from '../../cluster/topology/cache-definition.ts'
 import type { Topology } from '../../cluster/topology/topology.ts'
 import type { StoredRecord } from '../../store/record.ts'
 
-/** The planned length of a window. `endWindow` gets the real one. */
+/** The nominal length of a counting window. `endWindow` receives the measured one. */
 export const WINDOW_MS = 500
 export const COUNTERS_MAX = 64
 export const HOT_PER_SECOND = 100
 const HOT_TIMES = 8
 const KEYS_MIN = 128
 const HALF_LIFE_MS = 1_000
-/** After this share of a hot key's reads, the keys of a partition are counted one by one. */
+/** Once a partition has this share of the reads that make a key hot, its keys are counted individually. */
 const COUNTED_SHARE = 1 / 4
 
-/** A key with a counter. */
 class KeyCounter {
   readonly partition: number
   readonly namespace: string
   readonly key: string
-  /** The key was read no more often than this. Time lowers it. */
+  /**
+   * An upper bound of the key's reads, which decays over time. The counter with the lowest weight is replaced first.
+   */
   weight: number
   isHot = false
   /** The size of the value that was read last. */
   bytes = 0
   /** Reads in this window. */
   reads = 0
-  /** The rate of the windows before. */
+  /** The moving average of the read rate in earlier windows. */
   perSecond = 0
 
   constructor(partition: number, namespace: string, key: string, weight: number) {
@@ -65,7 +68,9 @@ export class HeavyHitters {
   #counters: KeyCounter[] = []
   /** Reads of each partition in this window. */
   readonly #partitionReads = new Uint32Array(PARTITIONS)
-  /** 1 for each partition that had a key with a counter when the window began. Its keys are counted from the first read. */
+  /**
+   * 1 for each partition that had a key with a counter when the window began. Its keys are counted from the first read.
+   */
   readonly #isCounted = new Uint8Array(PARTITIONS)
   #partitionsRead = 0
   #reads = 0
@@ -94,17 +99,18 @@ export class HeavyHitters {
     this.#partitionReads[partition] = before + reads
     if (before + reads <= this.#hotReads * COUNTED_SHARE && this.#isCounted[partition] === 0) return
     const known = this.#counterOf(partition, namespace, key)
-    // Reported reads came before this call. A key that is read from copies has no others to win a counter with.
-    const counter = known ?? this.#begin(partition, namespace, key, before + reads - 1)
+    // The initial weight includes the reads of this call. A key that is read only from near copies arrives as one
+    // reported batch, and could not win a counter otherwise.
+    const counter = known ?? this.#allocateCounter(partition, namespace, key, before + reads - 1)
     if (counter === undefined) return
     counter.weight += known === undefined ? 1 : reads
     counter.reads += reads
     counter.bytes = bytes
-    if (!counter.isHot && counter.reads >= this.#hotReads && this.#standsOut(counter)) this.#becomeHot(counter)
+    if (!counter.isHot && counter.reads >= this.#hotReads && this.#isFarAboveMean(counter)) this.#markHot(counter)
   }
 
   /** Compares the key with the mean of this window. The mean of earlier windows may come from a quiet hour. */
-  #standsOut({ reads }: KeyCounter): boolean {
+  #isFarAboveMean({ reads }: KeyCounter): boolean {
     return reads * Math.max(this.#partitionsRead, KEYS_MIN) >= this.#reads * HOT_TIMES
   }
 
@@ -118,7 +124,7 @@ export class HeavyHitters {
     this.#reads = 0
     this.#partitionsRead = 0
     this.#partitionReads.fill(0)
-    this.#counters = this.#counters.filter(counter => this.#turnCounter(counter, seconds, decay))
+    this.#counters = this.#counters.filter(counter => this.#decayCounter(counter, seconds, decay))
     this.#isCounted.fill(0)
     for (const { partition } of this.#counters) this.#isCounted[partition] = 1
   }
@@ -132,17 +138,17 @@ export class HeavyHitters {
     return this.#counters.filter(({ isHot }) => isHot).length
   }
 
-  /** Returns false if the key was not read for long. */
-  #turnCounter(counter: KeyCounter, seconds: number, decay: number): boolean {
+  /** Updates the rate of a counter at the end of a window. Returns false if its weight has decayed to 0. */
+  #decayCounter(counter: KeyCounter, seconds: number, decay: number): boolean {
     counter.perSecond = decayed(counter.perSecond, counter.reads / seconds, decay)
     counter.weight = Math.floor(counter.weight * decay)
     counter.reads = 0
     if (counter.isHot) counter.isHot = counter.perSecond >= this.#hotPerSecond / 2
-    else if (counter.perSecond >= this.#hotPerSecond) this.#becomeHot(counter)
+    else if (counter.perSecond >= this.#hotPerSecond) this.#markHot(counter)
     return counter.weight > 0
   }
 
-  #becomeHot(counter: KeyCounter): void {
+  #markHot(counter: KeyCounter): void {
     counter.isHot = true
     const { namespace, key } = counter
     // The rate covers earlier windows only, and may still be 0.
@@ -157,7 +163,7 @@ export class HeavyHitters {
   }
 
   /** Gives the key a counter. If none is free, it takes the lightest one. */
-  #begin(partition: number, namespace: string, key: string, weight: number): KeyCounter | undefined {
+  #allocateCounter(partition: number, namespace: string, key: string, weight: number): KeyCounter | undefined {
     if (this.#counters.length === COUNTERS_MAX) {
       const lightest = this.#counters.reduce((least, each) => (each.weight < least.weight ? each : least))
       if (lightest.weight >= weight) return undefined
@@ -169,7 +175,7 @@ export class HeavyHitters {
   }
 }
 
-/** The mean of the rates, in which older ones count less. The first rate counts in full. */
+/** An exponential moving average. The first sample is taken as it is. */
 function decayed(before: number, now: number, decay: number): number {
   return before === 0 ? now : before * decay + now * (1 - decay)
 }
@@ -193,10 +199,10 @@ export interface HotKeyTrackerDeps {
 }
 
 /**
- * The keys of this member that other members read most, from here or from their near copies. Reads of this process do
- * not count.
+ * Tracks the keys of this primary that other members read most, remotely or from their near copies. Reads by this
+ * process do not count.
  *
- * A timer ends the windows. It runs only while keys are read, and a read does not look at the clock.
+ * A timer ends each window, so counting a read needs no clock access. The timer stops when no keys are read.
  */
 export class HotKeyTracker {
   readonly #deps: HotKeyTrackerDeps

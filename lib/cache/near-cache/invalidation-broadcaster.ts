@@ -1,9 +1,10 @@
 /**
  * Broadcasts invalidations by gossip: deletes, clears and invalidated tags (near-cache.md N3).
  *
- * Each of them also reaches its holders over their links, and writes wait only for that. The broadcast is a second path,
- * which ends a copy long before its lease would if the first one is blocked. A delete passes a full data lane, because
- * gossip has a stream of its own. A clear comes from its caller, so it also reaches a holder that is cut off from a primary.
+ * Each invalidation is also sent to the holders over their links, and writes wait only for that path. If a link is
+ * blocked, the broadcast invalidates a copy long before its lease would expire. Gossip has its own stream, so a delete
+ * bypasses a full data lane. A clear is broadcast by its caller, so it also reaches a holder that is cut off from a
+ * primary.
  */
 import type { Cancel } from '../../base/ports/runtime.ts'
 import { Gossip, type GossipDeps } from '../../cluster/rpc/gossip.ts'
@@ -16,9 +17,9 @@ import {
 import type { Context } from '../../cluster/topology/context.ts'
 import type { RangeTombstone } from '../../store/range-tombstones.ts'
 
-/** A broadcast costs as much CPU time as fifty messages over links, so the deletes of this time share one. */
+/** Deletes are batched for this long, because a broadcast costs as much CPU time as fifty messages over links. */
 export const DELETE_BATCH_MS = 100
-/** A message with this many characters takes no further entry. Gossip carries several times as much. */
+/** A batch is published early once its names have this many characters. Gossip's own limit is several times higher. */
 const MESSAGE_UNITS_MAX = 32 * 1024
 
 export interface InvalidationBroadcasterDeps extends GossipDeps, Pick<Context, 'clock'> {}
@@ -40,20 +41,22 @@ export class InvalidationBroadcaster {
   }
 
   emptied(key: EmptiedKey): void {
-    if (this.#keys.push(key) === 1) this.#deps.clock.after(DELETE_BATCH_MS, () => this.#publish())
-    this.#added(key.namespace.length + key.key.length)
+    this.#keys.push(key)
+    if (this.#keys.length === 1) this.#deps.clock.after(DELETE_BATCH_MS, () => this.#publish())
+    this.#growBatch(key.namespace.length + key.key.length)
   }
 
   cleared(tombstone: RangeTombstone): void {
-    if (this.#tombstones.push(tombstone) === 1) this.#deps.clock.defer(() => this.#publish())
-    this.#added(tombstone.namespace.length + tombstone.text.length)
+    this.#tombstones.push(tombstone)
+    if (this.#tombstones.length === 1) this.#deps.clock.defer(() => this.#publish())
+    this.#growBatch(tombstone.namespace.length + tombstone.text.length)
   }
 
   get #size(): number {
     return this.#keys.length + this.#tombstones.length
   }
 
-  #added(units: number): void {
+  #growBatch(units: number): void {
     this.#units += units
     if (this.#units >= MESSAGE_UNITS_MAX || this.#size === NEAR_KEYS_MAX) this.#publish()
   }

@@ -5,22 +5,26 @@
  *     │ values and backups ─▶       ◀─ near copies │ table of holders    │
  *     │◀─────────── at most seven eighths ────────────▶│◀─── reserve ───▶│
  *
- * The store has priority, and never evicts for the near cache. The near cache gets the spare memory, which is all that the
- * store does not use, and shrinks when the store grows. Because of the reserve, a full member still has near copies.
+ * The store has priority, and never evicts to make room for the near cache. The near cache gets the *spare* memory,
+ * which is whatever the store does not use, and shrinks as the store grows. The reserve ensures that a member with a
+ * full store still has near copies.
  */
 import { Signal } from '../../base/signal.ts'
 import type { Store } from '../../store/store.ts'
 
 const RESERVE_SHARE = 1 / 8
-/** Of the spare memory. An entry of the table takes about a quarter of a copy of 1 KB. */
+/** The holder table's share of the spare memory. An entry takes about a quarter as much as a copy of 1 KB. */
 const HOLDER_TABLE_SHARE = 1 / 4
-/** Of the memory for copies. */
+/** The frozen values' share of the memory for copies. */
 const FROZEN_SHARE = 1 / 4
-/** One copy takes at most this share of the memory for copies. A few huge ones would evict all others, and then each other. */
+/**
+ * Maximum share of the memory for copies that one copy may take. A few huge copies would otherwise evict all others,
+ * and then each other.
+ */
 const ONE_COPY_SHARE = 1 / 8
 /**
- * The table of holders and the frozen values are objects. V8 lets its heap grow to a multiple of the live objects, and
- * limits it to a few gigabytes, which the application needs too.
+ * The holder table and the frozen values live on the V8 heap, so two more limits apply. V8 lets its heap grow to a
+ * multiple of the live objects, and caps it at a few gigabytes, which it shares with the application.
  */
 const HOLDER_TABLE_SHARE_OF_MEMORY = 1 / 8
 const HEAP_PART_BYTES_MAX = 256 * 1024 ** 2
@@ -31,7 +35,7 @@ export function storeBytesMax(memoryBytes: number): number {
 }
 
 export class MemoryBudget {
-  /** The limits below may have fallen. A listener must not use the store. */
+  /** Emitted when the limits below may have decreased. A listener must not use the store. */
   readonly tightened = new Signal<void>()
   readonly #memoryBytes: number
   readonly #store: Pick<Store, 'bytes'>

@@ -1,8 +1,9 @@
 /**
  * Reports to the new primary of a partition which of its keys are popular (near-cache.md N7).
  *
- * Only the previous primary has counted the reads, and it may have crashed. So the holders report the copies that the move
- * has ended, each with its credit as the number of reads. The table of copies is searched in slices, one in each turn.
+ * The read counts were kept by the previous primary, which may have crashed. Instead, each holder reports its copies in
+ * the moved partitions, with their credit as the number of reads. The copy table is scanned in slices, one per turn of
+ * the event loop.
  */
 import { getOrMake } from '../../base/get-or-make.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
@@ -11,9 +12,9 @@ import type { Context } from '../../cluster/topology/context.ts'
 import type { NearCacheManager } from './near-cache-manager.ts'
 import type { ReadLeaseManager } from './read-lease-manager.ts'
 
-/** By then, the previous primaries have ended the copies. */
+/** The scan starts after this delay, so that the previous primaries have invalidated the copies by then. */
 const SEARCH_DELAY_MS = 100
-/** A slice yields at most one message for each primary. */
+/** With this size, a slice needs at most one message for each primary. */
 const ROWS_PER_SLICE = NEAR_KEYS_MAX
 
 export interface MovedCopyReporterDeps extends Pick<Context, 'clock' | 'outbox' | 'topology'> {
@@ -23,7 +24,7 @@ export interface MovedCopyReporterDeps extends Pick<Context, 'clock' | 'outbox' 
 
 export class MovedCopyReporter {
   readonly #deps: MovedCopyReporterDeps
-  /** The partitions for the next search. */
+  /** Partitions that have moved since the current scan was scheduled. The next scan covers them. */
   #moved = new Set<number>()
   #isSearching = false
 

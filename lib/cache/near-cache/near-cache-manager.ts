@@ -1,15 +1,17 @@
 /**
- * The holder's side of the near cache: the copies of all caches under one memory budget, the leases under which they may
- * be read, and the invalidations that end them. The primary's side is `read-lease-manager.ts`.
+ * The holder's side of the near cache. It keeps the copies of all caches within one memory budget, tracks the read
+ * leases that cover them, and applies invalidations. The primary's side is `read-lease-manager.ts`.
  *
  * If this member may have missed an invalidation, it drops all copies from that primary. If partitions move, it drops
  * only their copies.
  *
- * An invalidation may overtake a value, because large values take another lane of the link (near-cache.md N4):
+ * Large values use a separate lane of the link, so an invalidation can overtake the value that it invalidates
+ * (near-cache.md N4):
  *
- *   a read of k leaves ─▶ the primary answers v1 ─▶ k is deleted ─▶ the invalidation arrives ─▶ v1 arrives
+ *   a read of k is sent ─▶ the primary replies v1 ─▶ k is deleted ─▶ the invalidation arrives ─▶ v1 arrives
  *
- * So this member remembers when a key of each partition last changed, and keeps no value whose read began before that.
+ * To avoid keeping v1, this member records the time of the last change in each partition, and keeps a value only if its
+ * read began after that time.
  */
 
 import type { Cancel, Random } from '../../base/ports/runtime.ts'
@@ -39,10 +41,13 @@ import type { MemoryBudget } from './memory-budget.ts'
 import { NearCache, type NearDefinition, type PlacedKey } from './near-cache.ts'
 import { NearReadReporter } from './near-read-reporter.ts'
 
-/** The share of a lease that its holder uses. A time service may let a clock run up to a tenth slower. */
+/** A holder uses only this share of a lease, because a time service may slow its clock by up to a tenth. */
 const LEASE_SHARE = 0.9
-/** If the wall clock has moved by more against the monotonic one, the machine has slept, or its time was set. */
-const CLOCKS_APART_MS_MAX = 50
+/**
+ * Maximum drift between the wall clock and the monotonic clock. More means that the machine has slept, or that its time
+ * was set.
+ */
+const CLOCK_DRIFT_MS_MAX = 50
 
 export interface NearCacheManagerDeps
   extends Pick<
@@ -59,16 +64,16 @@ export interface NearCacheManagerDeps
 export interface GrantedRead {
   readonly primary: PeerId
   readonly readLease: ReadLeaseGrant
-  /** The monotonic time before the request left. */
+  /** The monotonic time just before the request was sent. */
   readonly beganMs: number
 }
 
 export type PlacedPopularKey = PopularKey & PlacedKey
 
 export class NearCacheManager {
-  /** A cache that keeps near copies was declared. */
+  /** Emitted with its namespace when a cache with near copies is declared. */
   readonly declared = new Signal<string>()
-  /** Of these caches. Its place in this list identifies a cache in the table of copies. */
+  /** The namespaces of the caches with near copies. The index in this list is the cache's id in the copy table. */
   readonly namespaces: string[] = []
   readonly #deps: NearCacheManagerDeps
   readonly #caches = new Map<string, NearCache>()
@@ -77,7 +82,7 @@ export class NearCacheManager {
   readonly #leases = new HeldLeases()
   readonly #readReporter: NearReadReporter
   readonly #tombstones = { added: 0 }
-  /** When this member last made or received a change in each partition. */
+  /** When this member last applied or received a change in each partition, by the monotonic clock. */
   readonly #changedAtMs = new Float64Array(PARTITIONS)
   #wallLeadMs: number
   #unsubscribe: Cancel | undefined
@@ -93,7 +98,7 @@ export class NearCacheManager {
     this.#frozenValues.grown.on(() => this.#trim())
     deps.memoryBudget.tightened.on(() => this.#trim())
     deps.catalog.declared.on(definition => this.#declare(definition))
-    deps.store.tombstoneAdded.on(tombstone => this.#cleared(tombstone))
+    deps.store.tombstoneAdded.on(tombstone => this.#onTombstoneAdded(tombstone))
     deps.links.listen(['invalidate', 'fill'], (primary, message) => {
       this.apply(primary, message)
       if (message.type === 'invalidate') deps.outbox.post(primary, 0, { type: 'invalidated', number: message.number })
@@ -137,7 +142,10 @@ export class NearCacheManager {
     this.#copies.trim(this.#deps.memoryBudget.copiesBytesMax - this.#frozenValues.bytes)
   }
 
-  /** This member uses no copies from now on. So no write has to wait for it once it has said goodbye. */
+  /**
+   * Stops using copies for good. This precedes the member's goodbye, so primaries need not wait for its leases to
+   * expire.
+   */
   stop(): void {
     this.#isStopped = true
     this.#unsubscribe?.()
@@ -148,7 +156,10 @@ export class NearCacheManager {
 
   // ── leases ──
 
-  /** A primary has answered a read, and lets this member keep the value. That renews all copies from there. */
+  /**
+   * Handles a reply that grants a copy. It renews the lease, which covers all copies from that primary, and keeps the
+   * value unless a change has overtaken it.
+   */
   granted({ primary, readLease, beganMs }: GrantedRead, key: RecordKey & PlacedKey, value: FetchedValue): void {
     if (this.#isStopped || this.#dropAllIfSlept()) return
     this.#unsubscribe ??= this.#deps.broadcaster.listen(invalidations => this.#applyBroadcast(invalidations))
@@ -157,28 +168,34 @@ export class NearCacheManager {
     if (!this.isOvertaken(key.partition, beganMs)) this.#caches.get(key.namespace)?.keep(key, value, lease)
   }
 
-  /** The monotonic clock stands still while the machine sleeps, so it would stretch the leases from before. */
+  /**
+   * The monotonic clock stops while the machine sleeps, which would extend the existing leases. A sleep therefore drops
+   * all copies. Returns whether it did.
+   */
   #dropAllIfSlept(): boolean {
     const { clock } = this.#deps
     const wallLeadMs = clock.wall() - clock.monotonic()
-    if (Math.abs(wallLeadMs - this.#wallLeadMs) <= CLOCKS_APART_MS_MAX) return false
+    if (Math.abs(wallLeadMs - this.#wallLeadMs) <= CLOCK_DRIFT_MS_MAX) return false
     this.#wallLeadMs = wallLeadMs
     this.dropAll()
     return true
   }
 
-  /** A key of the partition has changed since a read began, so the answer may be outdated. */
+  /** Whether a key of the partition has changed since a read began. If so, its reply may be outdated. */
   isOvertaken(partition: number, beganMs: number): boolean {
     return beganMs <= (this.#changedAtMs[partition] as number)
   }
 
-  /** This member was paused, or its clock has gone back. */
+  /**
+   * Drops all copies. Called when they cannot be trusted, for example after a stall or after the mesh clock has gone
+   * back.
+   */
   dropAll(): void {
     this.#leases.endAll()
     this.#changedAtMs.fill(this.#deps.clock.monotonic())
   }
 
-  /** The values of the copies are freed later, because a search for them would block the process. */
+  /** Voids all copies from a primary. Their memory is freed lazily, because a scan would block the process. */
   #dropAllFrom(primary: PeerId): void {
     this.#leases.end(primary)
     this.#changedAtMs.fill(this.#deps.clock.monotonic())
@@ -195,7 +212,7 @@ export class NearCacheManager {
 
   // ── refills ──
 
-  /** Further copies may take so many bytes without evicting others. */
+  /** The bytes available for new copies without evicting others. */
   get freeBytes(): number {
     return Math.max(0, this.#deps.memoryBudget.copiesBytesMax - this.bytes)
   }
@@ -221,8 +238,8 @@ export class NearCacheManager {
   }
 
   /**
-   * Lists the unexpired copies of moved partitions in a slice of the table. Their credit stands for their reads. It also
-   * frees their void values, so that the refill has room.
+   * Lists the unexpired copies of moved partitions in a slice of the table, with their credit as the number of reads.
+   * It also frees the values of void copies, to make room for the refill.
    */
   collectMoved(partitions: ReadonlySet<number>, firstRow: number, rows: number): PlacedPopularKey[] {
     const copies = this.#copies
@@ -242,16 +259,20 @@ export class NearCacheManager {
     return found
   }
 
-  // ── invalidations of other members ──
+  // ── invalidations from other members ──
 
-  /** The data thread leaves invalidations in this mailbox, which is drained before each read of a copy (N8). */
+  /** Sets the mailbox of the data thread, which is drained before each read of a copy (near-cache.md N8). */
   useMailbox(mailbox: { drain(): void }): void {
     this.#mailbox = mailbox
   }
 
-  /** The message may be late, because the reply to a later read can take a faster path. Its version reveals that. */
+  /**
+   * Applies a message of a primary. The reply to a later read can take a faster path and arrive first, so the cache
+   * compares the message's version with that of the copy.
+   */
   apply(primary: PeerId, message: HolderMessage): void {
-    // A fill overtakes no older value, because the delete before it has. So it does not count as a change of its partition.
+    // A fill does not count as a change of its partition. Any older value in flight was already overtaken by the delete
+    // before the fill.
     if (message.type === 'fill') this.#caches.get(message.namespace)?.fill(message.key, message, primary)
     else this.#invalidate(primary, message.number, message.change)
   }
@@ -259,13 +280,13 @@ export class NearCacheManager {
   #invalidate(primary: PeerId, number: number, change: NearChange): void {
     switch (change.type) {
       case 'replace':
-        if (!this.#changing(change)?.replace(change.key, change, primary)) this.#decline(primary, number, change)
+        if (!this.#recordChange(change)?.replace(change.key, change, primary)) this.#decline(primary, number, change)
         break
       case 'empty':
         if (!this.#empty(primary, change)) this.#decline(primary, number, change)
         break
       case 'drop':
-        this.#changing(change)?.invalidate(change.key)
+        this.#recordChange(change)?.invalidate(change.key)
         break
       case 'clear':
         this.#deps.store.addRangeTombstone(change.tombstone)
@@ -285,22 +306,25 @@ export class NearCacheManager {
 
   /** Returns whether this member remains a holder of the key. */
   #empty(primary: PeerId, emptied: EmptiedKey): boolean {
-    const near = this.#changing(emptied)
+    const near = this.#recordChange(emptied)
     if (near === undefined) return false
-    return this.#emittingDelete(emptied, emptied.isDelete, () => near.empty(emptied.key, emptied.stamp, primary))
+    return this.#withDeleteEvent(emptied, emptied.isDelete, () => near.empty(emptied.key, emptied.stamp, primary))
   }
 
-  /** The link has nearly always been faster, and then the copies are as new as the broadcast, or newer. */
+  /**
+   * The same invalidations have nearly always arrived over the link already. The copies are then at least as new as the
+   * broadcast, and stay unchanged.
+   */
   #applyBroadcast({ keys, tombstones }: Invalidations): void {
     for (const tombstone of tombstones) this.#deps.store.addRangeTombstone(tombstone)
     for (const emptied of keys) {
       const near = this.#caches.get(emptied.namespace)
-      this.#emittingDelete(emptied, emptied.isDelete, () => near?.outdate(emptied.key, emptied.stamp))
+      this.#withDeleteEvent(emptied, emptied.isDelete, () => near?.outdate(emptied.key, emptied.stamp))
     }
   }
 
-  /** Notes that a key changes now, and returns its cache. A caller that knows the partition saves a hash. */
-  #changing({ namespace, key }: RecordKey, partition?: number): NearCache | undefined {
+  /** Records the time of a change in the key's partition, and returns its cache. Passing `partition` saves a hash. */
+  #recordChange({ namespace, key }: RecordKey, partition?: number): NearCache | undefined {
     const { clock, topology } = this.#deps
     const near = this.#caches.get(namespace)
     if (near !== undefined) this.#changedAtMs[partition ?? topology.partitionOf(namespace, key)] = clock.monotonic()
@@ -309,33 +333,37 @@ export class NearCacheManager {
 
   // ── changes in this member ──
 
-  /** A key of this member has changed. */
+  /** Called when a key has changed in the local store. */
   changed(record: StoredRecord): void {
-    this.#changing(record, record.partition)?.changedHere(record.key)
+    this.#recordChange(record, record.partition)?.changedHere(record.key)
   }
 
   /**
-   * A write of this process has ended. The primary does not wait for the writer's own copy, and even a failed write may
-   * have changed the key. So the value of a copy stays only if it has the `stamp` that was written, or a later one.
+   * Called when a write of this process has completed or failed. The primary does not wait for the writer to invalidate
+   * its own copy, and even a failed write may have been applied. The copy therefore keeps its value only if it has the
+   * written `stamp` or a later one (near-cache.md N3).
    */
   written(name: RecordKey, partition: number, isDelete: boolean, stamp: number | undefined): void {
-    const near = this.#changing(name, partition)
+    const near = this.#recordChange(name, partition)
     if (near === undefined) return
-    this.#emittingDelete(name, isDelete, () =>
+    this.#withDeleteEvent(name, isDelete, () =>
       stamp === undefined ? near.drop(name.key) : near.outdate(name.key, stamp)
     )
   }
 
-  /** The store has a new range or tag tombstone, which covers near entries too. */
-  #cleared({ kind, namespace, text }: RangeTombstone): void {
+  /** Called for each new range or tag tombstone in the store. Each copy is checked against it on its next read. */
+  #onTombstoneAdded({ kind, namespace, text }: RangeTombstone): void {
     this.#tombstones.added++
     const { cacheEvents } = this.#deps
     if (cacheEvents.hasSubscribers.invalidate)
       cacheEvents.tell('invalidate', namespace, kind === 'tag' ? { tag: text } : { clear: true })
   }
 
-  /** Emits the event `invalidate` if a delete ends the value of a copy in `change`. A primary emits its own. */
-  #emittingDelete<T>({ namespace, key }: RecordKey, isDelete: boolean, change: () => T): T {
+  /**
+   * Runs `change`, and emits the event `invalidate` if it is a delete that removed the value of a copy. The primary of
+   * the key emits that event elsewhere.
+   */
+  #withDeleteEvent<T>({ namespace, key }: RecordKey, isDelete: boolean, change: () => T): T {
     const { topology, cacheEvents } = this.#deps
     const near = isDelete && cacheEvents.hasSubscribers.invalidate ? this.#caches.get(namespace) : undefined
     const hadValue = near?.hasValue(key) === true

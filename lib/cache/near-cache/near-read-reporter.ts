@@ -1,9 +1,9 @@
 /**
- * Tells the primaries which near copies are read (near-cache.md N5). Otherwise the most popular keys would look unused there:
- * they would be evicted first, and be missing from `hotKeys()`.
+ * Reports the reads of near copies to their primaries (near-cache.md N5). A primary does not see these reads, so
+ * without reports it would evict its most popular keys first, and omit them from `hotKeys()`.
  *
- * A report covers half a second, and names only the first keys that were read in it. That bounds its cost. A popular key
- * is nearly always among the first, and a rare one now and then.
+ * A report covers half a second. To bound its cost, it includes only the first `NEAR_KEYS_MAX` distinct keys that were
+ * read in that time. A popular key is nearly always among them, and a rare key occasionally.
  */
 import { getOrMake } from '../../base/get-or-make.ts'
 import type { Cancel } from '../../base/ports/runtime.ts'
@@ -21,8 +21,8 @@ interface CountedKey extends RecordKey {
 
 export class NearReadReporter {
   readonly #deps: Pick<Context, 'clock' | 'outbox'>
-  /** By the hash of the key. If two keys share one, the first gets the reads of both. */
-  readonly #named = new Map<number, CountedKey>()
+  /** The keys of the next report, by hash. On a collision, the first key gets the reads of both. */
+  readonly #counts = new Map<number, CountedKey>()
   #cancelTimer: Cancel | undefined
 
   constructor(deps: Pick<Context, 'clock' | 'outbox'>) {
@@ -30,9 +30,12 @@ export class NearReadReporter {
   }
 
   count({ namespace, key, hash }: Omit<VersionedKey, 'stamp'>, primary: PeerId): void {
-    const named = this.#named.get(hash)
-    if (named !== undefined) return void named.reads++
-    if (this.#named.size < NEAR_KEYS_MAX) this.#named.set(hash, { primary, namespace, key, reads: 1 })
+    const counted = this.#counts.get(hash)
+    if (counted !== undefined) {
+      counted.reads++
+      return
+    }
+    if (this.#counts.size < NEAR_KEYS_MAX) this.#counts.set(hash, { primary, namespace, key, reads: 1 })
     this.#cancelTimer ??= this.#deps.clock.after(WINDOW_MS, () => this.#send())
   }
 
@@ -42,10 +45,10 @@ export class NearReadReporter {
 
   #send(): void {
     const byPrimary = new Map<PeerId, (RecordKey & { readonly reads: number })[]>()
-    for (const { primary, namespace, key, reads } of this.#named.values())
+    for (const { primary, namespace, key, reads } of this.#counts.values())
       getOrMake(byPrimary, primary, () => []).push({ namespace, key, reads })
     for (const [primary, keys] of byPrimary) this.#deps.outbox.post(primary, 0, { type: 'nearReads', keys })
-    this.#named.clear()
+    this.#counts.clear()
     this.#cancelTimer = undefined
   }
 }

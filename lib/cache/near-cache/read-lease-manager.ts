@@ -1,9 +1,9 @@
 /**
- * The primary's side of the near cache: which members hold copies of its keys, and how they learn of a change. The
- * holder's side is `near-cache-manager.ts`.
+ * The primary's side of the near cache. It grants read leases, tracks which members hold copies of its keys, and sends
+ * them invalidations. The holder's side is `near-cache-manager.ts`.
  *
  *   a read ─▶ the reader holds the key, and its lease is renewed (`read-lease.ts`)
- *   a new value or a delete ─▶ to each holder over its link ─▶ confirmed, or the lease has expired ─▶ the write resolves
+ *   a new value or a delete ─▶ to each holder over its link ─▶ confirmed, or the lease expires ─▶ the write resolves
  *   the first value after a delete ─▶ to each holder over its link, without a confirmation
  *
  * A member remains a holder for as long as it accepts these changes. After a `drop` it must read the key again.
@@ -25,15 +25,23 @@ import { HolderWaits, type WaitTerms } from './holder-waits.ts'
 import type { InvalidationBroadcaster } from './invalidation-broadcaster.ts'
 import { type Invalidation, ReadLease } from './read-lease.ts'
 
-/** Shorter than the 3 s after which others take over from a silent primary. So its leases have expired by then. */
+/**
+ * Others take over from a silent primary after 3 s. A lease is shorter, so it has expired by then (near-cache.md N2).
+ */
 export const READ_LEASE_MS_MAX = 2_000
-/** While invalidations are unconfirmed, leases and waits are checked so often. */
+/** The interval at which leases and waits are checked while invalidations are unconfirmed. */
 const CHECK_EVERY_MS = 25
-/** A larger value is fetched by the holders that still want it. */
+/**
+ * Maximum size of a value that is pushed to its holders. For a larger one, they drop their copies and read it on
+ * demand.
+ */
 const PUSHED_BYTES_MAX = 8 * 1024
-/** A holder that owes so many answers gets no new values. So it cannot owe much more than one for each key that it holds. */
+/**
+ * A holder with this many unconfirmed invalidations is sent drops instead of values. A drop removes it as a holder, so
+ * the backlog cannot grow much beyond one invalidation for each key that it holds.
+ */
 const PUSHED_UNCONFIRMED_MAX = 1_024
-/** The characters of the names in one list of popular keys. */
+/** Limits the total length of the names in one list of popular keys, in characters. */
 const POPULAR_UNITS_MAX = 1024 ** 2
 
 export interface ReadLeaseManagerDeps
@@ -52,27 +60,28 @@ export class ReadLeaseManager {
   /** A key that leaves the table is invalidated. */
   readonly #table: HolderTable
   readonly #waits: HolderWaits
-  /** The partitions that this member has given up in this turn. */
+  /** The partitions that this member has stopped leading in this turn. Their holders are not notified yet. */
   readonly #resigned = new Set<number>()
   #lastNumber = 0
-  #willCheck = false
+  #isCheckScheduled = false
 
   constructor(deps: ReadLeaseManagerDeps) {
     this.#deps = deps
-    this.#table = new HolderTable(deps, held => this.#forget(held))
+    this.#table = new HolderTable(deps, held => this.#dropHolders(held))
     this.#waits = new HolderWaits(deps)
     const { links, holderRouter } = deps
     links.listen(['invalidated'], (peer, { number }) =>
       this.#leases.get(holderRouter.holderBehind(peer))?.confirmed(number)
     )
     links.listen(['declined'], (peer, declined) => this.#removeHolder(peer, declined))
-    // The holder may not have noticed that the link is down. It has when the next one is up.
+    // When a link goes down, the holder may not have noticed yet, so its lease must run out. Once a new link is up, the
+    // holder has dropped its copies, and the lease can end immediately.
     links.down.on(() => this.#checkLeases())
     links.up.on(({ peer }) => this.#end(this.#leases.get(peer)))
     links.listen(['movedCopies'], (_, { keys }) => this.inherit(keys))
   }
 
-  /** The memory of the table of held keys. */
+  /** The estimated memory of the holder table. */
   get bytes(): number {
     return this.#table.bytes
   }
@@ -83,19 +92,23 @@ export class ReadLeaseManager {
 
   // ── reads ──
 
-  /** The peer has read this key, and keeps a copy. Undefined if it may not, because the table has no room for the key. */
+  /**
+   * Counts a read, registers the peer as a holder of the key, and renews its lease. Returns undefined if the table has
+   * no room for the key, in which case the peer must not keep a copy.
+   */
   grant(peer: PeerId, placed: PlacedRecordKey): ReadLeaseGrant | undefined {
     return this.#addHolder(peer, this.#table.countReads(placed, 1))
   }
 
-  /** The same for a refill. That is no read, so it does not keep the key in the table. */
+  /** Like `grant`, but a refill does not count as a read, so it does not keep the key in the table. */
   grantRefill(peer: PeerId, { namespace, key }: RecordKey): ReadLeaseGrant | undefined {
     return this.#addHolder(peer, this.#table.peek(namespace, key))
   }
 
   #addHolder(peer: PeerId, held: HeldKey | undefined): ReadLeaseGrant | undefined {
     if (held === undefined) return undefined
-    // Otherwise this renewal could extend the copies of a partition that has moved.
+    // Send pending `dropPartitions` first. Otherwise this renewal could extend the copies of a partition that has
+    // moved.
     this.#sendResigned()
     const nowMs = this.#deps.clock.monotonic()
     const lease = this.#leaseOf(peer, nowMs)
@@ -108,30 +121,37 @@ export class ReadLeaseManager {
 
   #removeHolder(peer: PeerId, { namespace, key, number }: MessageOf<'declined'>): void {
     const held = this.#heldKey(namespace, key)
-    // A later read of the holder may have overtaken this message, and then it has a copy again.
+    // Ignore the message if the key was granted again after the declined invalidation. A later read of the holder may
+    // have overtaken it, and then the holder has a copy again.
     if (held !== undefined && held.grantedAfter < number) held.leases = held.leases.filter(lease => lease.peer !== peer)
   }
 
-  /** An expired lease is kept while its confirmations may still arrive, because a new one voids all copies of the holder. */
+  /**
+   * Returns the peer's lease, or starts a new one. A new lease voids all of the holder's copies, so an expired lease is
+   * reused until its confirmations are overdue.
+   */
   #leaseOf(peer: PeerId, nowMs: number): ReadLease {
     const known = this.#leases.get(peer)
     if (known?.isOverdue(nowMs) === false) return known
     this.#end(known)
     const { random, timeoutMs } = this.#deps
-    // A write has 2.5 times `timeout`, and must outlast the lease of a frozen holder.
+    // The deadline of a write is 2.5 times `timeout`, and must be longer than the lease of a frozen holder.
     const lease = new ReadLease(peer, random.integer(2 ** 32), Math.min(READ_LEASE_MS_MAX, timeoutMs))
     this.#leases.set(peer, lease)
     return lease
   }
 
-  /** A holder has reported reads of its copy. */
+  /** Counts the reads that a holder has reported for its copy. */
   countReads(placed: PlacedRecordKey, reads: number): void {
     this.#table.countReads(placed, reads)
   }
 
   // ── popular keys ──
 
-  /** These keys had copies under their previous primary. This member may learn only in a moment that it is the next one. */
+  /**
+   * Adds keys that had copies under their previous primary. It does not check that this member is their primary,
+   * because the report may arrive just before the view that makes it so.
+   */
   inherit(keys: readonly PopularKey[]): void {
     for (const popular of keys) {
       const { namespace, key } = popular
@@ -154,7 +174,7 @@ export class ReadLeaseManager {
 
   // ── changes ──
 
-  /** A key of this member has another value or another expiry, or was deleted. */
+  /** Notifies the holders of a key that has a new value or expiry, or was deleted. */
   changed(record: StoredRecord): void {
     const held = this.#heldKey(record.namespace, record.key)
     if (held === undefined) return
@@ -163,29 +183,35 @@ export class ReadLeaseManager {
     else this.#replace(held, record)
   }
 
-  /** The key was evicted. Its copies go too, because a soft clear finds only the keys in the store. */
+  /** Drops the copies of an evicted key. A soft clear finds only the keys in the store, and would miss those copies. */
   evicted({ namespace, key }: RecordKey): void {
     const held = this.#heldKey(namespace, key)
-    if (held !== undefined) this.#forget(held)
+    if (held !== undefined) this.#dropHolders(held)
   }
 
-  /** The copies of a partition that has moved have ended already, and their holders may have new ones from elsewhere. */
-  #forget(held: HeldKey): void {
+  /**
+   * Removes all holders of a key, and sends them a `drop`. If the partition has moved, nothing is sent: the copies are
+   * already void, and the holders may have new ones from the next primary.
+   */
+  #dropHolders(held: HeldKey): void {
     const leases = this.#takeLeases(held)
     if (this.#deps.topology.isPrimaryOf(held.partition)) this.#drop(held, leases)
   }
 
-  /** The store has a new range or tag tombstone. Its caller tells the data members itself (deletes.md T4). */
+  /**
+   * Forwards a new range or tag tombstone to the holders that are not data members. Data members receive it directly
+   * from the caller of the clear (deletes.md T4).
+   */
   cleared(tombstone: RangeTombstone): void {
     const { namespace } = tombstone
     const table = this.#deps.topology.table()
     for (const lease of this.#leases.values()) {
-      const isConcerned = namespace === ALL_CACHES || lease.namespaces.has(namespace)
-      if (isConcerned && !table.has(lease.peer)) this.#send(lease, { type: 'clear', tombstone }, namespace)
+      const isAffected = namespace === ALL_CACHES || lease.namespaces.has(namespace)
+      if (isAffected && !table.has(lease.peer)) this.#send(lease, { type: 'clear', tombstone }, namespace)
     }
   }
 
-  /** This member may have missed changes of any key that is held. */
+  /** Invalidates all copies of all holders. Called when this member may have missed changes of any key. */
   dropAll(): void {
     for (const lease of this.#leases.values()) this.#dropAllOf(lease)
   }
@@ -195,7 +221,9 @@ export class ReadLeaseManager {
     lease.namespaces.clear()
   }
 
-  /** This member no longer leads the partition, so its copies end. The partitions of one turn share a message. */
+  /**
+   * Invalidates the copies of a partition that this member no longer leads. The partitions of one turn share a message.
+   */
   resigned(partition: number): void {
     if (this.#leases.size === 0) return
     if (this.#resigned.size === 0) this.#deps.clock.defer(() => this.#sendResigned())
@@ -210,8 +238,9 @@ export class ReadLeaseManager {
   }
 
   /**
-   * A data member gets a clear from its caller, and any other holder from this member. If their views differed on which of
-   * the two a holder is, it has got the clear from neither.
+   * Handles a new placement table. A data member receives a clear from its caller, and any other holder from this
+   * primary. While a holder changes between these roles, the two senders may disagree on its role and both skip it.
+   * Such a holder must therefore drop all copies (near-cache.md N4).
    */
   tableChanged({ before, after, lost }: PartitionChange): void {
     for (const lease of this.#leases.values())
@@ -225,7 +254,10 @@ export class ReadLeaseManager {
     return held?.leases.length === 0 ? undefined : held
   }
 
-  /** Empties the list of holders, and returns it. The key stays, because a `Map` is slow if one key comes and goes. */
+  /**
+   * Removes and returns the holders of a key. The entry stays in the table, because a `Map` is slow if one key is
+   * repeatedly deleted and added.
+   */
   #takeLeases(held: HeldKey): ReadLease[] {
     const leases = held.leases.filter(({ isEnded }) => !isEnded)
     held.leases = NO_LEASES
@@ -240,7 +272,7 @@ export class ReadLeaseManager {
   #replace(held: HeldKey, record: StoredRecord): void {
     const change = valueMessage('replace', record)
     for (const lease of this.#takeLeases(held)) {
-      if (this.#receivesValue(lease, record)) this.#sendAndKeep(held, lease, change)
+      if (this.#canPushValue(lease, record)) this.#sendAndKeep(held, lease, change)
       else this.#drop(held, [lease])
     }
   }
@@ -254,23 +286,24 @@ export class ReadLeaseManager {
   }
 
   /**
-   * The copies are empty, or will be by the time that this message arrives. So the write need not wait for it, and a
-   * holder that gets no value needs no message either.
+   * Pushes the first value after a delete. The copies are empty by the time that this message arrives, so the write
+   * need not wait for a confirmation. For the same reason, a holder that does not get the value is removed without a
+   * message.
    */
   #fill(held: HeldKey, record: StoredRecord): void {
     held.isEmpty = false
-    held.leases = held.leases.filter(lease => this.#receivesValue(lease, record))
+    held.leases = held.leases.filter(lease => this.#canPushValue(lease, record))
     const fill = valueMessage('fill', record)
     for (const { peer } of held.leases) this.#deps.holderRouter.send(peer, fill)
     this.#deps.stats.invalidationsSentTotal += held.leases.length
   }
 
-  #receivesValue(lease: ReadLease, { bytes }: StoredRecord): boolean {
+  #canPushValue(lease: ReadLease, { bytes }: StoredRecord): boolean {
     const isActive = lease.isRunning(this.#deps.clock.monotonic()) && lease.unconfirmedCount < PUSHED_UNCONFIRMED_MAX
     return isActive && bytes.length <= PUSHED_BYTES_MAX
   }
 
-  /** The member remains a holder of the key, unless it declines the change. */
+  /** Sends a change, and keeps the member as a holder of the key until it declines. */
   #sendAndKeep(held: HeldKey, lease: ReadLease, change: NearChange): void {
     held.leases = held.leases.concat(lease)
     this.#send(lease, change, held.namespace, held.key)
@@ -283,12 +316,12 @@ export class ReadLeaseManager {
     stats.invalidationsSentTotal++
     if (holderRouter.send(lease.peer, { type: 'invalidate', number, change }) === 'delivered') return
     lease.expect(number, namespace, key, clock.monotonic())
-    this.#checkLater()
+    this.#scheduleCheck()
   }
 
   // ── waiting for holders ──
 
-  /** A write of this key would wait for nobody. */
+  /** Whether a write of this key can complete without waiting for any holder. */
   isFree(namespace: string, key: string): boolean {
     if (this.#leases.size === 0) return true
     const isHeld = (version: string): boolean => this.#heldKey(version, key) !== undefined
@@ -297,8 +330,9 @@ export class ReadLeaseManager {
   }
 
   /**
-   * The invalidations that a write of this key waits for, in all versions of its cache. Those of earlier writes count
-   * too, because their holders are no longer in the table. The `writer` deals with its own copy when it gets the reply.
+   * The invalidations that a write of this key must wait for, in all versions of its cache. That includes those of
+   * earlier writes, which may have removed a holder from the table before it confirmed. The `writer` is skipped,
+   * because it invalidates its own copy when it receives the reply.
    */
   unconfirmedOf(namespace: string, key: string, writer?: PeerId): readonly Invalidation[] {
     let found: readonly Invalidation[] = NONE
@@ -312,13 +346,13 @@ export class ReadLeaseManager {
     return found
   }
 
-  /** The invalidations that a clear waits for. The namespace may stand for all caches. */
+  /** The invalidations that a clear must wait for. `namespace` may be `ALL_CACHES`. */
   unconfirmedIn(namespace: string): readonly Invalidation[] {
     this.#sendResigned()
-    const concerned = [ALL_CACHES, ...this.#deps.topology.versionsOf(namespace)]
+    const affected = [ALL_CACHES, ...this.#deps.topology.versionsOf(namespace)]
     return [...this.#leases.values()]
       .flatMap(lease => lease.allUnconfirmed())
-      .filter(invalidation => namespace === ALL_CACHES || concerned.includes(invalidation.namespace))
+      .filter(invalidation => namespace === ALL_CACHES || affected.includes(invalidation.namespace))
   }
 
   /** Calls `onEnd` when no holder can return one of these outdated copies. That takes one lease time at most. */
@@ -328,15 +362,15 @@ export class ReadLeaseManager {
 
   // ── the timer ──
 
-  #checkLater(): void {
-    if (this.#willCheck) return
-    this.#willCheck = true
+  #scheduleCheck(): void {
+    if (this.#isCheckScheduled) return
+    this.#isCheckScheduled = true
     this.#deps.clock.after(CHECK_EVERY_MS, () => {
-      this.#willCheck = false
+      this.#isCheckScheduled = false
       this.#checkLeases()
       this.#waits.check(CHECK_EVERY_MS)
       const hasWork = this.#waits.size > 0 || [...this.#leases.values()].some(lease => lease.unconfirmedCount > 0)
-      if (hasWork) this.#checkLater()
+      if (hasWork) this.#scheduleCheck()
     })
   }
 

@@ -1,11 +1,11 @@
 /**
- * The keys that a refill has yet to fetch, the most read first. It merges the lists of several primaries. They are only
- * ordered by powers of two, so that no turn has to sort all of them.
+ * A priority queue of the keys that a refill has yet to fetch, the most read first. It merges the lists of several
+ * primaries. Keys are only bucketed by powers of two of their read counts, which avoids a long blocking sort.
  */
 import type { PopularKey } from '../../cluster/rpc/near-messages.ts'
 
 export class RefillQueue {
-  /** By the leading zeros of their reads, so the most read keys are in the first group that has any. */
+  /** Indexed by the number of leading zeros in the read count, so the most read keys come first. */
   readonly #groups = Array.from({ length: 33 }, (): PopularKey[] => [])
   #added = 0
   #size = 0

@@ -20,7 +20,7 @@ const VALUE = { bytes: Uint8Array.of(1), negative: false, stamp: 10, expiresAtMs
 const PARTITION = 1
 
 let clock: ManualClock
-let caches: NearCacheManager
+let manager: NearCacheManager
 let tombstoneAdded: Signal<RangeTombstone>
 const tombstoneOver = vi.fn()
 
@@ -29,7 +29,7 @@ beforeEach(() => {
   tombstoneAdded = new Signal()
   tombstoneOver.mockReset()
   const declared = new Signal<CacheDefinition>()
-  caches = new NearCacheManager({
+  manager = new NearCacheManager({
     clock,
     meshClock: new MeshClock(clock),
     tombstoneTtlMs: 60_000,
@@ -47,7 +47,7 @@ beforeEach(() => {
   clock.pass(1)
 })
 
-const near = (): NearCache => caches.of(namespace) as NearCache
+const near = (): NearCache => manager.of(namespace) as NearCache
 const hasCopy = (key = 'k'): boolean => near().entryOf(key) !== undefined
 
 /** A read that takes 100 ms, and is answered with a lease of 2 s. */
@@ -57,12 +57,12 @@ function read(key = 'k', { leaseId = 1, meanwhile = (): void => {} } = {}): void
   meanwhile()
   clock.pass(50)
   const granted = { primary: 'a', readLease: { id: leaseId, ms: 2_000 }, beganMs }
-  caches.granted(granted, { namespace, key, partition: PARTITION }, VALUE)
+  manager.granted(granted, { namespace, key, partition: PARTITION }, VALUE)
 }
 
 describe('the answer to a read', () => {
   it('is not kept if a key of its partition has changed meanwhile', () => {
-    const writeIn = (partition: number) => () => caches.written({ namespace, key: 'other' }, partition, false, 20)
+    const writeIn = (partition: number) => () => manager.written({ namespace, key: 'other' }, partition, false, 20)
     read('k', { meanwhile: writeIn(PARTITION) })
     expect(hasCopy()).toBe(false)
     read('k', { meanwhile: writeIn(PARTITION + 1) })
@@ -70,18 +70,18 @@ describe('the answer to a read', () => {
   })
 
   it('is not kept if its key has changed in the instant in which the read began', () => {
-    caches.written({ namespace, key: 'k' }, PARTITION, false, 20)
+    manager.written({ namespace, key: 'k' }, PARTITION, false, 20)
     read()
     expect(hasCopy()).toBe(false)
   })
 
   it('is not kept if all copies were dropped meanwhile', () => {
-    read('k', { meanwhile: () => caches.dropAll() })
+    read('k', { meanwhile: () => manager.dropAll() })
     expect(hasCopy()).toBe(false)
   })
 
   it('is not kept by a member that has said goodbye', () => {
-    caches.stop()
+    manager.stop()
     clock.pass(1)
     read()
     expect(hasCopy()).toBe(false)
@@ -117,16 +117,16 @@ describe('a copy', () => {
 
   it('stays after a write of this process only if it has the value that was written, or a later one', () => {
     read()
-    caches.written({ namespace, key: 'k' }, PARTITION, false, VALUE.stamp - 1)
-    caches.written({ namespace, key: 'k' }, PARTITION, false, VALUE.stamp)
+    manager.written({ namespace, key: 'k' }, PARTITION, false, VALUE.stamp - 1)
+    manager.written({ namespace, key: 'k' }, PARTITION, false, VALUE.stamp)
     expect(hasCopy()).toBe(true)
-    caches.written({ namespace, key: 'k' }, PARTITION, false, VALUE.stamp + 1)
+    manager.written({ namespace, key: 'k' }, PARTITION, false, VALUE.stamp + 1)
     expect(hasCopy()).toBe(false)
   })
 
   it('is invalidated when this member becomes primary and changes the key', () => {
     read()
-    caches.changed(fake<StoredRecord>({ namespace, key: 'k', partition: PARTITION }))
+    manager.changed(fake<StoredRecord>({ namespace, key: 'k', partition: PARTITION }))
     expect(hasCopy()).toBe(false)
   })
 })
@@ -146,7 +146,7 @@ describe('a fill', () => {
   })
 
   it('is refused if a write of this process has overtaken it', () => {
-    caches.written({ namespace, key: 'k' }, PARTITION, false, 40)
+    manager.written({ namespace, key: 'k' }, PARTITION, false, 40)
     fill(30)
     expect(hasCopy()).toBe(false)
   })
@@ -184,7 +184,7 @@ describe('a frozen value', () => {
 
   it('is decoded again when an own record does', () => {
     const before = sharedValue(own(5))
-    caches.changed(fake<StoredRecord>({ namespace, key: 'k', partition: PARTITION }))
+    manager.changed(fake<StoredRecord>({ namespace, key: 'k', partition: PARTITION }))
     expect(sharedValue(own(5))).not.toBe(before)
   })
 })
