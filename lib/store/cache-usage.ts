@@ -1,7 +1,9 @@
 /**
- * The caches that have records in the store, a limit of their own, or a count of evictions, which must not fall. Other
- * caches are forgotten. Each new version of a cache is a new name. Peers may also name caches that this process has
- * never declared.
+ * Per-cache accounting of the store: limits, byte counts and eviction orders.
+ *
+ * A cache is tracked while it has records, a limit of its own, or an eviction count (a counter that must not reset).
+ * Other entries are removed, because names are unbounded: each version of a cache has a new one, and peers may send
+ * records of caches that this process never declared.
  */
 import { assert } from '../base/assert.ts'
 import { Signal } from '../base/signal.ts'
@@ -12,14 +14,16 @@ import { EVICTION_LINKS, type RowTable } from './rows.ts'
 
 const CACHES_MAX = 0x10000
 
-/** All these caches, by name and by number. */
+/** The tracked caches, by name and by id. */
 export class CacheUsages {
   readonly added = new Signal<string>()
   readonly #create: (id: number, name: string) => CacheUsage
   readonly #byName = new Map<string, CacheUsage>()
   readonly #byId: (CacheUsage | undefined)[] = []
   readonly #freeIds: number[] = []
-  /** Caches without records. They are forgotten when the call returns, because it may still use them. */
+  /**
+   * Caches that may have no records. They are removed only at the end of the store's call, which may still use them.
+   */
   #maybeUnused: CacheUsage[] = []
 
   constructor(create: (id: number, name: string) => CacheUsage) {
@@ -87,15 +91,15 @@ export class CacheUsages {
 }
 
 /**
- * One cache in the store: its limit, its sums, and the order of its records. Tombstones and copies are in lists of their
- * own, the oldest first.
+ * One cache in the store: its limit, its totals, and the eviction order of its records. Tombstones and copies have
+ * separate lists, the oldest first.
  */
 export class CacheUsage {
   readonly id: number
   readonly name: string
   /** The seed differs between caches, and so do the hashes of a key that they share. */
   readonly #seed: HashSeed
-  /** A change looks for its key several times, so the last hash is kept. */
+  /** Memoizes the last hash, because a write looks up its key several times. */
   #lastKey: string | undefined
   #lastHash = 0
   bytesMax = Number.POSITIVE_INFINITY
@@ -150,7 +154,9 @@ class LoadCosts {
 
 const CHOICE_USES_MAX = 32
 
-/** A cache that is chosen by looking at all of them. There may be thousands, so the answer is used several times. */
+/**
+ * Memoizes the choice of a cache. Choosing scans all caches, of which there may be thousands, so the result is reused.
+ */
 export class CacheChoice {
   readonly #sizeOf: (usage: CacheUsage) => number
   readonly #choose: () => CacheUsage
@@ -162,7 +168,7 @@ export class CacheChoice {
     this.#choose = choose
   }
 
-  /** Its size is 0 only if that of all caches is. */
+  /** The chosen cache has size 0 only if all caches do. */
   get(): CacheUsage {
     if (this.#chosen !== undefined && this.#sizeOf(this.#chosen) > 0 && this.#usesLeft-- > 0) return this.#chosen
     this.#chosen = this.#choose()

@@ -30,7 +30,7 @@ export class EvictedKeys {
     return this.#slots.byteLength
   }
 
-  /** Follows the number of records in the store. A table that changes its size forgets all keys. */
+  /** Keeps the table proportional to the number of records in the store. A resize forgets all keys. */
   resizeFor(records: number): void {
     const slotsMax = Math.ceil(records * SLOTS_PER_RECORD_MAX)
     const slots = this.#slots.length / SLOT_WORDS

@@ -5,20 +5,20 @@
  *     new ─▶ newcomers ─ read ─▶ regulars ◀─ read ─┐
  *               └─ evicted          └──────┴───────┘
  *
- * So values that nobody reads again go soon, and a scan does not empty the cache. This is S3-FIFO (Yang and others,
- * 2023) without its list of evicted keys. Instead, a regular is evicted now and then, however few newcomers there are.
- * Otherwise regulars that nobody reads any more could stay for good, and leave too little space for the keys of today.
+ * Values that are never read again are evicted early, so a scan does not empty the cache. This is S3-FIFO (Yang and
+ * others, 2023) without its ghost list. Instead, a regular is evicted periodically, regardless of the number of
+ * newcomers. Otherwise regulars that are no longer read could stay forever, and crowd out the current working set.
  */
 import { LinkedRows } from './linked-rows.ts'
 import { EVICTION_LINKS, FLAG, FLAGS, type RowTable } from './rows.ts'
 
 const NEWCOMERS = 0
 const REGULARS = 1
-/** Below this share of all values, newcomers are safe. */
+/** While newcomers are at most this share of all values, regulars are evicted instead. */
 const NEWCOMERS_SHARE = 0.3
-/** One eviction in so many is that of a regular in any case. */
+/** One in this many evictions takes a regular, regardless of that share. */
 const REGULAR_ONE_IN = 64
-/** So many values are spared in a row. Then one of them goes, so that no write looks at a whole cache. */
+/** Maximum number of values that are spared in a row, so that no write scans a whole cache. */
 const SPARED_MAX = 1_000
 
 export class EvictionOrder {

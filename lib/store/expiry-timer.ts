@@ -1,6 +1,6 @@
 /**
- * The timer that removes expired records while nobody calls the store. So a store that is only read, or left alone,
- * frees memory too. The timer runs once a second, and every 20 ms while one run is not enough.
+ * Removes expired records in the background, so that an idle or read-only store frees memory too. The timer runs once a
+ * second, and every 20 ms while the store has a backlog of maintenance.
  */
 import type { Cancel, Clock } from '../base/ports/runtime.ts'
 import type { Store } from './store.ts'

@@ -2,10 +2,10 @@
  * The index that finds the record of a key. It also defines the hash of a key, and its bytes in the slab.
  *
  * The index uses linear hashing (Litwin, 1980). A bucket is a chain through the rows, with one record on average. When
- * there are more records than buckets, each new record splits one bucket. So the index grows in small steps, and no call
- * waits for more than one chain. A table that doubles would stop the process for 30 ms at a million records.
+ * there are more records than buckets, each new record splits one bucket. So the index grows in small steps, and no
+ * call waits for more than one chain. A table that doubles would stop the process for 30 ms at a million records.
  *
- * The index never shrinks. It keeps 4 bytes for each record of the time with the most records.
+ * The index never shrinks. It keeps 4 bytes per record at the peak number of records.
  */
 import { codeUnitAt, shortAscii } from '../base/strings.ts'
 import { BUCKET_NEXT, HASH, NO_RECORD, type RowTable } from './rows.ts'
@@ -100,12 +100,11 @@ export interface HashSeed {
 }
 
 /**
- * HalfSipHash-1-3 over the code units of the key. The seed is random, so nobody can choose keys that meet in one
- * bucket.
+ * HalfSipHash-1-3 over the code units of the key. The seed is random, which prevents hash flooding.
  *
- * Another hash finds the partition (`cluster/placement/hash.ts`). That one is the same at all members, depends on the mesh and
- * the cache, and has twice the rounds. The code of a round stands in both. One function for both hashes took 8 % longer
- * for this one, and 19 to 27 % longer for the other. This was measured with keys of 12 to 40 units.
+ * A separate hash chooses the partition (`cluster/placement/hash.ts`). That one is the same on all members, depends on
+ * the mesh and the cache, and has twice the rounds. The code of a round is duplicated on purpose: with keys of 12 to 40
+ * units, a shared function made this hash 8 % slower, and the other 19 to 27 %.
  */
 export function hashOf(key: string, { low, high }: HashSeed): number {
   let v0 = low
@@ -137,7 +136,7 @@ export function hashOf(key: string, { low, high }: HashSeed): number {
 }
 
 /**
- * The same with 64 bits, for millions of keys, of which some share a hash of 32 bits.
+ * A 64-bit variant of `hashOf`, for millions of keys, among which 32-bit hashes would collide.
  *
  * The key filters of all members use it, so a release with another hash needs a higher `WIRE_VERSION`. The 64-bit
  * hash in `cluster/placement/hash.ts` reads the key twice. With it, a look into a filter took 2.5 times as long.

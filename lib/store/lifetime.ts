@@ -1,25 +1,26 @@
 /**
- * The lifetime of a value: when it is fresh, when it is refreshed, and when it may be answered stale.
+ * The lifetime of a value: when it is fresh, when it is refreshed, and when it may be served stale.
  *
- *   stored ─ fresh ─▶ freshUntil ─ answered, and refreshed ─▶ revalidateUntil ─ answered if a load fails ─▶ expiry
+ *   stored ─ fresh ─▶ freshUntil ─ served, and refreshed ─▶ revalidateUntil ─ served if a load fails ─▶ expiry
  *               ▲ from aheadFrom on, a read starts a refresh
  *
- * Most values have a time of expiry and nothing else. All others have a `Lifetime`, which lies in front of their bytes.
- * So it takes no memory in the rows of plain values. A primary that has not declared the cache obeys it too.
+ * Most values have only an expiry time. The others have a `Lifetime`, which is stored in front of their bytes, so it
+ * takes no space in the rows of plain values. It travels with the value, so it also applies on a primary that has not
+ * declared the cache.
  */
 import { NO_TAGS } from '../base/codec/tags.ts'
 
 /** All times are times of the mesh clock. */
 export interface Lifetime {
   readonly freshUntilMs: number
-  /** Until then a stale value is answered, and a read starts a refresh. */
+  /** Until this time a stale value is served, and a read starts a refresh. */
   readonly revalidateUntilMs: number
   /** From then on, a read of the fresh value starts a refresh. `Infinity` means never. */
   readonly aheadFromMs: number
   /**
-   * This record supersedes older ones until this time, the latest expiry of those that it has replaced. It is 0 if this
-   * record expires later. A member behind a split may still hold one of them. So this member must remember until then
-   * that there is a newer version (rule T1).
+   * The latest expiry of the records that this one has replaced, or 0 if this one outlives them. A member on the other
+   * side of a split may still hold such a record, so until this time this member must remember that a newer version
+   * exists (deletes.md T1).
    */
   readonly supersedesUntilMs: number
   /** Encoded by `base/codec/tags.ts`. */
@@ -29,7 +30,7 @@ export interface Lifetime {
 /** A lifetime before the value is stored: durations instead of times. */
 export interface LifetimeTerms {
   readonly revalidateMs: number
-  /** How long a stale value may be answered after a load has failed. */
+  /** How long a stale value may be served after a load has failed. */
   readonly staleMs: number
   /** The last share of the TTL, in which a read starts a refresh. 0 means none. */
   readonly ahead: number
@@ -39,13 +40,13 @@ export interface LifetimeTerms {
 /** Terms that have the same effect as none. */
 export const PLAIN_TERMS: LifetimeTerms = { revalidateMs: 0, staleMs: 0, ahead: 0, tags: NO_TAGS }
 
-/** A TTL must be above 0. This one adds nothing to a time, so the value has expired even if the clock does not advance. */
+/** The TTL of a value that expires immediately. A TTL must be above 0, but adding this one does not change a time. */
 export const ELAPSED_MS = Number.MIN_VALUE
 
 /** In memory, a lifetime has three parts: the length of its tags, its times, and the tags. */
 const TIMES_OFFSET = 2
 const LIFETIME_BYTES_MIN = 34
-/** The times on their way to and from bytes. A `DataView` for each record would take longer than the copy. */
+/** Scratch space to convert times to and from bytes. A `DataView` for each record would be slower than the copy. */
 const TIMES = new Float64Array(4)
 const TIMES_BYTES = new Uint8Array(TIMES.buffer)
 
@@ -70,7 +71,7 @@ export function expiryFrom(nowMs: number, ttlMs: number, terms: LifetimeTerms | 
     lifetime: {
       freshUntilMs,
       revalidateUntilMs: freshUntilMs + revalidateMs,
-      // A value that is fresh forever has no last share.
+      // A value that is fresh forever is never refreshed ahead.
       aheadFromMs:
         ahead > 0 && ttlMs < Number.POSITIVE_INFINITY ? freshUntilMs - ttlMs * ahead : Number.POSITIVE_INFINITY,
       supersedesUntilMs: 0,
@@ -84,8 +85,8 @@ export function arePlain({ revalidateMs, staleMs, ahead, tags }: LifetimeTerms):
 }
 
 /**
- * The same value with a new TTL. Its stale windows and tags stay. A value that is fresh forever gets the windows
- * `ofCache`. The share for a refresh is always that of the cache, because a record does not show it.
+ * The times of a value with a new TTL. Its stale windows and tags are kept. Two things cannot be derived from a record,
+ * and are taken from `ofCache`: the refresh-ahead share, and the windows of a value that is fresh forever.
  */
 export function expiryWithTtl(value: Expiring, nowMs: number, ttlMs: number, ofCache = PLAIN_TERMS): Expiry {
   const { freshUntilMs, revalidateUntilMs, tags } = value.lifetime ?? plainLifetime(value.expiresAtMs)
@@ -95,18 +96,18 @@ export function expiryWithTtl(value: Expiring, nowMs: number, ttlMs: number, ofC
   return expiryFrom(nowMs, ttlMs, { revalidateMs, staleMs, ahead: ofCache.ahead, tags })
 }
 
-/** How long a stale value may be answered: while another one is loaded, and after a load has failed. */
+/** How long a stale value may be served: during a refresh, and after a load has failed. */
 export interface StaleWindows {
   readonly staleWhileRevalidateMs: number
   readonly staleIfErrorMs: number
 }
 
 /**
- * The times of the same value if it is stale from now on. Its windows begin now instead of at the end of its TTL. So
- * none of them ends later than before, and a window that has begun does not change.
+ * The times of a value that is marked stale now. Its stale windows begin now instead of at the end of its TTL. No
+ * window ends later than before, and one that has already begun does not change.
  *
- * The result is undefined if the value may not be answered any more. A value that is fresh forever does not show how
- * long its windows are. In this case they are `cacheWindows`.
+ * Returns undefined if the value may no longer be served. The windows of a value that is fresh forever cannot be
+ * derived from its times, so `cacheWindows` is used for it.
  */
 export function softened(
   { expiresAtMs, lifetime }: Expiring,

@@ -68,7 +68,7 @@ export class LinkedRows {
     this.#linkBetween(this.#previous(sentinel), id, sentinel)
   }
 
-  /** This row has the links of another one, and takes its place. */
+  /** Puts a row in the place of the row from which its links were copied. */
   relink(id: number): void {
     this.#linkBetween(this.#previous(id), id, this.#next(id))
   }

@@ -1,30 +1,32 @@
 /**
- * The memory limits, and the order in which records are evicted.
+ * Enforces the memory limits, and decides the order in which records are evicted. A record is *own* if this member is
+ * the primary of its partition. Otherwise it is a *copy* (a backup, not a near copy).
  *
- * Expired records go by themselves (`sweeper.ts`). The others are evicted in this order:
+ * Expired records are removed by the sweep (`sweeper.ts`). The others are evicted in this order:
  *
- * 1. Own values go in the order of their cache (`eviction.ts`), until they are a quarter of all values.
+ * 1. Own values, in the order of their cache (`eviction.ts`), until they are a quarter of all values.
  *    `memory-sharing.ts` chooses the cache.
- * 2. Copies go, a whole partition at a time.
- * 3. The other own values go when there are no copies left.
- * 4. Own tombstones go last.
+ * 2. Copies, a whole partition at a time.
+ * 3. The other own values, when there are no copies left.
+ * 4. Own tombstones.
  *
- * Own values also go if their backup is full (`replication/backup-pressure.ts`).
+ * Own values are also evicted if their backup is full (`replication/backup-pressure.ts`).
  *
- * A record whose role has changed is not evicted by its old order. It moves to its new one, and then the next step decides
- * anew.
+ * If this member's role in a partition has changed, a record may still be in the eviction order of the old role. When
+ * its turn comes, it is moved to the right order instead of being evicted, and the choice is made again.
  *
- * A single copy is never evicted. The primary would see that the partition differs, and would send the copy again and
- * again. So this member evicts all copies of a partition, in all caches, and reports it (`givenUp`). The oldest copy
- * of the cache with the most copies decides which partition goes. If this is the partition that needs the memory, its
- * record is refused. Only a log that the next primary has yet to read loses single records (`isUnread`).
+ * Copies are not evicted individually, because the primary would see that the partition differs, and resend the copy in
+ * a loop. Instead, this member evicts all copies of a partition, in all caches, and reports it (`givenUp`). It chooses
+ * the partition of the oldest copy in the cache with the most copies. If the new record belongs to that partition, the
+ * record is refused instead. The exception is a log that the next primary has yet to read (`isUnread`), which loses
+ * single records.
  *
- * The limit of one cache evicts only its own records, down to a quarter of that limit. It evicts no copies, because those
- * of other caches would go with them. So a cache with many copies exceeds its limit.
+ * The limit of one cache evicts only its own records, down to a quarter of that limit. It evicts no copies, because
+ * that would also drop those of other caches. A cache with many copies can therefore exceed its limit.
  *
- * A record may go before the records that it has replaced would have expired. Then a tombstone takes its place, so that
- * no member brings an older record back (rule T1). The tombstone is no larger than the record, and is evicted later.
- * It counts towards the limit of tombstones.
+ * A record may be removed before the records that it replaced would have expired. It then leaves a tombstone, so that
+ * no member brings an older record back (deletes.md T1). The tombstone is no larger than the record, is evicted later,
+ * and counts towards the limit of tombstones.
  *
  * Evictions are reported at the end of a call, when the store is consistent. So the listener may use the store then.
  */
@@ -44,15 +46,19 @@ import type { RecordKey } from './scan.ts'
 const TOMBSTONE_SHARE_MAX = 1 / 8
 /** When own values are no more than this part of all values, copies are evicted instead. */
 const OWN_SHARE_MIN = 1 / 4
-/** A member asks for dropped copies until they take this part. It drops them only at 75 %, so they stay. */
-const ASKED_COPY_SHARE_MAX = 0.7
+/**
+ * A member requests dropped copies again until copies take this share. It drops them only at 75 %, which avoids a loop.
+ */
+const REQUESTED_COPY_SHARE_MAX = 0.7
 /** With `hasHeadroom`, the records may exceed the limit by this part. */
 const HEADROOM_SHARE = 1 / 8
-/** Afterwards, each write frees so much more than it needs, until the limit holds again. So no turn gets long. */
+/**
+ * While the store is over its limit, each write frees this much more than it needs, so it shrinks without a long pause.
+ */
 const SHRINK_BYTES = 1_024
-/** The tombstone of a change that the `ChangeFeed` has not heard of is looked at again after this time. */
+/** The tombstone of a change that the `ChangeFeed` has not acknowledged is checked again after this time. */
 export const UNACKNOWLEDGED_MS = 60_000
-/** A call that evicts more than this reports it in between. */
+/** A call that evicts many records reports them in batches of this size. */
 const PENDING_MAX = 1_000
 
 export interface Evicted {
@@ -71,20 +77,24 @@ interface GivenUp {
 /** The cache, the version and the number of backups of a purged record. */
 export type Purge = Pick<Evicted, 'namespace' | 'stamp' | 'backups'>
 
-/** Below all real stamps. A purge with this version moves the position of a purge mark, and removes no record in a merge. */
+/**
+ * Below all real stamps. A purge with this version moves the position of a purge mark, and removes no record in a
+ * merge.
+ */
 export const VOID_STAMP = 1
 
-/** Hears of the records that the store removes by itself. */
+/** Is notified of the records that the store removes on its own. */
 export interface RemovalListener {
   /** An own or unread record was evicted. A tombstone may have taken its place, or a record with fewer backups. */
   evicted(entry: Evicted): void
-  /** All copies of a partition were evicted. They took so many bytes. */
+  /** All copies of a partition were evicted, which has freed `bytes`. */
   givenUp(partition: number, bytes: number): void
   /** A tombstone has expired. Other members may still have an older record of the key. This must not change records. */
   ended(partition: number, position: number, purge: Purge): void
   /**
-   * The same for a record that a range tombstone removes or keeps out. `isLate`: the tombstone has expired, so others
-   * refuse it. If the record leaves a tombstone of its own, the purge has `VOID_STAMP`, and `ended` tells the version later.
+   * Like `ended`, for a record that a range tombstone removes or rejects. `isLate` means that the range tombstone has
+   * expired, so other members refuse it. If the record leaves a tombstone of its own, the purge has `VOID_STAMP`, and
+   * `ended` reports the version later.
    */
   cleared(partition: number, position: number, purge: Purge, isLate: boolean): void
   /** The change at this position has left no record of its key, so the log does not show it. */
@@ -103,21 +113,22 @@ export const NO_LISTENER: RemovalListener = {
 }
 
 /**
- * An extension point: a reader outside of the mesh, which must hear of each record that is marked as a cross-region
- * change. Such a record stays until then, at least as a tombstone. The reader must not use the store in these calls.
+ * An extension point: a consumer outside the mesh, which must receive each record that is marked as a cross-region
+ * change. Such a record is kept until it is acknowledged, at least as a tombstone. The consumer must not use the store
+ * in these calls.
  */
 export interface ChangeFeed {
-  /** The reader may not have heard of the change at this position. */
+  /** Whether the consumer has yet to acknowledge the change at this position. */
   isUnacknowledged(namespace: string, partition: number, position: number): boolean
   /** Such a change was dropped, because there was no memory for its tombstone. */
   forgotten(namespace: string, partition: number, position: number): void
-  /** How much the reader has heard, as bytes. A feature that keeps the records across a restart keeps these with them. */
+  /** The consumer's progress, as bytes. A feature that persists the records persists these checkpoints with them. */
   readonly checkpoints?: {
-    /** Undefined if the earlier ones have everything. */
+    /** The next checkpoint. Undefined if there was no progress since the last one. */
     next(): Uint8Array | undefined
-    /** The next ones repeat everything, so the earlier ones may go. */
+    /** Makes the next checkpoints repeat all progress, so that the earlier ones can be deleted. */
     writeAllAgain(): void
-    /** Gets them in their order, before the member serves. Throws `Malformed`. */
+    /** Restores a checkpoint. Called for each one in order, before the member serves. Throws `Malformed`. */
     read(checkpoint: Uint8Array): void
   }
 }
@@ -128,7 +139,7 @@ export interface EvictorDeps {
   readonly bytesMax: number
   readonly stats: Stats
   readonly tombstoneTtlMs: number
-  /** Tells the application of values that are evicted or expire. */
+  /** Notifies the application of values that are evicted or expire. */
   readonly cacheEvents?: CacheEventBus
 }
 
@@ -171,16 +182,16 @@ export class Evictor {
     return true
   }
 
-  /** More tombstones may take so many bytes before a record has to be evicted. */
+  /** The bytes available for new tombstones before a record has to be evicted. */
   tombstoneCapacity(usage: CacheUsage | undefined): number {
     const capacity = tombstoneCapacityIn(this.#index, this.#bytesMax)
     return usage === undefined ? capacity : Math.min(capacity, tombstoneCapacityIn(usage, usage.bytesMax))
   }
 
-  /** More copies may take so many bytes, in place of own values if need be. */
+  /** The bytes available for new copies, including those that evicting own values would free. */
   get backupCapacity(): number {
     const { bytes, tombstoneBytes, copyBytes } = this.#index
-    return Math.max(this.#bytesMax - bytes, (this.#bytesMax - tombstoneBytes) * ASKED_COPY_SHARE_MAX - copyBytes)
+    return Math.max(this.#bytesMax - bytes, (this.#bytesMax - tombstoneBytes) * REQUESTED_COPY_SHARE_MAX - copyBytes)
   }
 
   /** Evicts records after the limit of the cache was lowered. */
@@ -191,7 +202,7 @@ export class Evictor {
     }
   }
 
-  /** Evicts own values with at least so many bytes, or all that `sizeOf` counts. */
+  /** Evicts own values until `bytes` are freed, or until `sizeOf` is 0 for all caches. */
   evictOwn(bytes: number, sizeOf: (usage: CacheUsage) => number): void {
     const victim = this.#sharing.victimBy(sizeOf)
     for (let freedBytes = 0; freedBytes < bytes; ) {
@@ -203,7 +214,9 @@ export class Evictor {
     }
   }
 
-  /** A record counts as evicted if one with fewer backups replaces it. Otherwise the other backups would keep the value. */
+  /**
+   * A record counts as evicted if one with fewer backups replaces it. Otherwise the other backups would keep the value.
+   */
   replacing(usage: CacheUsage, id: number, { backups, partition }: StoredRecord): void {
     const index = this.#index
     if (backups < index.records.backupsOf(id) && !index.isCopy(partition)) this.#addPending(usage, id)
@@ -217,7 +230,7 @@ export class Evictor {
       this.#stats.expirationsTotal++
       this.#emitEvict(usage, id, 'ttl')
     }
-    // After a long stall, the tombstone that takes the place of a value may be over too.
+    // After a long stall, the tombstone that would replace the value may have expired too.
     const untilMs = Math.min(
       records.supersedesUntilMs(id),
       records.rows.getDouble(id, EXPIRES_AT) + this.#tombstoneTtlMs
@@ -232,7 +245,7 @@ export class Evictor {
     this.#retire(usage, id, nowMs)
   }
 
-  /** The `ChangeFeed` may not have heard of this change. */
+  /** Whether the `ChangeFeed` has yet to acknowledge this change. */
   isUnacknowledged(id: number): boolean {
     const { records } = this.#index
     if (this.changeFeed === undefined || !records.rows.hasFlag(id, FLAG.forRegions)) return false
@@ -281,7 +294,7 @@ export class Evictor {
     return dropped
   }
 
-  /** The listener may cause more evictions. The same loop reports them. */
+  /** Reports the pending evictions. If the listener causes more, the same loop reports them. */
   report(): void {
     if (this.#pending.length === 0 || this.#isReporting) return
     this.#isReporting = true
@@ -330,11 +343,11 @@ export class Evictor {
     assert(id !== NO_RECORD, 'a store that is full holds something')
     if (this.#index.reorder(id)) return
     this.#stats.tombstonesEvictedTotal++
-    this.#lose(usage, id)
+    this.#purge(usage, id)
   }
 
-  /** Removes a record, and leaves no tombstone. The listener and the `ChangeFeed` hear of the purge. */
-  #lose(usage: CacheUsage, id: number): void {
+  /** Removes a record without leaving a tombstone, and notifies the listener and the `ChangeFeed` of the purge. */
+  #purge(usage: CacheUsage, id: number): void {
     const { records } = this.#index
     if (this.isUnacknowledged(id))
       this.changeFeed?.forgotten(usage.name, records.partitionOf(id), records.rows.positionOf(id))
@@ -347,7 +360,7 @@ export class Evictor {
     if (this.#index.reorder(id)) return true
     const partition = this.#index.records.partitionOf(id)
     if (partition !== sparedPartition && this.listener.isUnread(partition)) {
-      this.#lose(usage, id)
+      this.#purge(usage, id)
       return true
     }
     // After a takeover or a restart, own records may still count as copies.
@@ -361,8 +374,8 @@ export class Evictor {
   }
 
   /**
-   * Removes a record, or replaces it by a tombstone (rule T1). A change stays as a tombstone until the `ChangeFeed` has
-   * heard of it (rule R3).
+   * Removes a record, or replaces it with a tombstone (deletes.md T1). A cross-region change stays as a tombstone until
+   * the `ChangeFeed` has acknowledged it (regions.md R3).
    */
   #retire(usage: CacheUsage, id: number, nowMs: number): void {
     const index = this.#index
@@ -398,7 +411,10 @@ export class Evictor {
     this.#cacheEvents.tell('evict', usage.name, { key: records.key(id), reason })
   }
 
-  /** The cache with the most tombstones loses its oldest ones. So the few deletes of another cache still fit. */
+  /**
+   * Keeps tombstones within their share. They are evicted from the cache with the most, oldest first, so that a cache
+   * with few deletes keeps its own.
+   */
   #limitTombstones(usage: CacheUsage, cost: number): void {
     const own = usage.bytesMax * TOMBSTONE_SHARE_MAX
     const all = this.#bytesMax * TOMBSTONE_SHARE_MAX

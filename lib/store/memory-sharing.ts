@@ -1,14 +1,15 @@
 /**
- * Decides which cache makes room in a full member. `eviction.ts` then decides which of its values goes.
+ * Chooses the cache that must evict when the member is full. `eviction.ts` then chooses the value.
  *
  * 1. A version that a deploy has replaced goes first.
- * 2. Otherwise, look at the largest cache. If it has never loaded a value, it evicts. Nobody knows what its values are
- *    worth, and they may exist nowhere else. So sessions and counters lose values only while they are the largest cache.
+ * 2. Otherwise, look at the largest cache. If it has never loaded a value, it evicts. The cost of losing its values is
+ *    unknown, and they may exist nowhere else, so caches of sessions or counters evict only while they are the largest.
  * 3. If the largest cache loads, the room comes from that cache with a loader whose bytes save the least load time.
  *
- * The load time that a byte saves is estimated from reloads (`evicted-keys.ts`). Suppose a cache holds 10 MB, and loads a
- * key for 50 ms that it evicted 2 MB ago. With 12 MB it would have kept that value, so the reload adds 50 ms / 12 MB to
- * its score. All scores are halved whenever the store has evicted as many values as it holds. Reads do no work for this.
+ * The load time that a byte saves is estimated from reloads (`evicted-keys.ts`). Suppose a cache holds 10 MB, and loads
+ * a key for 50 ms that it evicted 2 MB ago. With 12 MB it would have kept that value, so the reload adds 50 ms / 12 MB
+ * to its score. All scores are halved whenever the store has evicted as many values as it holds. Reads do no work for
+ * this.
  */
 import { CacheChoice, type CacheUsage } from './cache-usage.ts'
 import { EvictedKeys } from './evicted-keys.ts'
@@ -20,7 +21,7 @@ const LOAD_MS_MIN = 0.1
 /** The weight of the latest load in the moving average of a cache. */
 const LATEST_LOAD_WEIGHT = 1 / 8
 
-/** Knows the versions of caches that a deploy has replaced. It must not use the store. */
+/** Identifies the versions of caches that a deploy has replaced. It must not use the store. */
 export interface ReplacedVersions {
   isReplaced(namespace: string): boolean
 }
@@ -65,12 +66,12 @@ export class MemorySharing {
     for (const one of usages.all()) one.loadCosts.reloadMsPerByte /= 2
   }
 
-  /** The key gets a record. If that is a write or a delete, the eviction is not to blame for the next load. */
+  /** Called when a key is stored. After a write or a delete, its next load is no longer caused by the eviction. */
   storing(hash: number): void {
     this.#evictedKeys.delete(hash)
   }
 
-  /** A loader has taken so long for this key. Its value is not stored yet. */
+  /** Records the duration of a load. Called before its value is stored. */
   loaded({ loadCosts, valueBytes }: CacheUsage, hash: number, loadMs: number, nowMs: number): void {
     const costMs = Math.max(loadMs, LOAD_MS_MIN)
     loadCosts.averageMs += (costMs - loadCosts.averageMs) * (loadCosts.averageMs === 0 ? 1 : LATEST_LOAD_WEIGHT)

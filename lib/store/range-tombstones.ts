@@ -1,28 +1,28 @@
 /**
- * Range tombstones and tag tombstones (rules T4 and T5). Each covers the records in its range that have a lower stamp.
- * Nobody gets them any more.
+ * Range tombstones and tag tombstones (deletes.md T4, T5). Each one *covers* the records in its range that have a lower
+ * stamp. Covered records count as deleted.
  *
  * A `clear` leaves one, and so does each invalidated tag. A member behind a split still has the deleted records, and
  * must not bring them back. For one cache and prefix, only the highest stamp counts. So two members can merge their
  * tombstones in any order and get the same result.
  *
- * An application may invalidate as many tags as its database has rows. So the tombstones are limited in number and bytes.
- * Beyond a limit, the store chooses the cache that takes most of it. The oldest tombstone of this cache becomes one for the
- * whole cache, or for all of its tagged records. This covers more than was asked for, but only older records. If all
- * tombstones are of this kind already, the oldest one is dropped. Both cases are counted (`rangeTombstonesFoldedTotal`).
+ * An application may invalidate as many tags as its database has rows, so tombstones are limited in number and bytes.
+ * When a limit is exceeded, the oldest tombstone of the cache that uses most of it is *folded*: it is widened to the
+ * whole cache, or to all of its tagged records. That deletes more than was requested, but only older records. If the
+ * cache has only such a wide tombstone, that one is dropped. Both cases are counted in `rangeTombstonesFoldedTotal`.
  * Each tombstone expires after `tombstoneTtl`.
  *
- * A tombstone does not search for its records. That would be a scan of all records for each one. A covered record stays
- * in memory until a read or the sweep finds it (`sweeper.ts`).
+ * Covered records are removed lazily, because each tombstone would otherwise need a scan of all records. They stay in
+ * memory until a read or the sweep finds them (`sweeper.ts`).
  *
- * Not promised: that a member which was away for longer brings nothing back. Rule P7 deals with that.
+ * These tombstones do not protect against a member that was away for longer. Purge marks do (replication.md P7).
  */
 import { prefixWithLength } from '../base/codec/keys.ts'
 import { decodeTags } from '../base/codec/tags.ts'
 import type { Stats } from '../base/observe/stats.ts'
 import { stampMs } from './version.ts'
 
-/** For prefixes, and as many for tags. */
+/** Maximum number of prefix tombstones. The same limit applies separately to tag tombstones. */
 export const TOMBSTONES_MAX = 32_768
 /** All tombstones must fit into one message. With long prefixes or names, these limits come first. */
 const BYTES_MAX = { prefix: 2 * 1024 ** 2, tag: 8 * 1024 ** 2 } as const
@@ -33,7 +33,9 @@ type Measure = 'size' | 'bytes'
 type Sums = Record<Measure, number>
 /** The latest tombstones are remembered in the order of their arrival. A peer that lacks more of them gets all. */
 const LATEST_BYTES_MAX = 2 * 1024 ** 2
-/** Missed tombstones may be outdated. If they outnumber the table by more than this, the peer gets the table instead. */
+/**
+ * Missed tombstones may be outdated. If they outnumber the table by more than this, the peer gets the table instead.
+ */
 const OUTDATED_MAX = 1_024
 /** The tombstones of a cache are sorted again when more than this part of them has arrived since. */
 const UNSORTED_SHARE_MAX = 1 / 4
@@ -145,8 +147,8 @@ export class RangeTombstones {
   }
 
   /**
-   * The tombstone that covers a record with this stamp. Among prefixes or tags, it is the one with the highest stamp. Without `nowMs`,
-   * each tombstone counts until it is removed, so that the sweep can end its work.
+   * The tombstone that covers a record with this stamp. Among prefixes or tags, it is the one with the highest stamp.
+   * Without `nowMs`, an expired tombstone counts until it is removed, so that the sweep can finish its work.
    */
   tombstoneOver(record: TombstoneTarget, stamp: number, nowMs = Number.NEGATIVE_INFINITY): RangeTombstone | undefined {
     if (stamp >= this.highestStamp) return undefined
@@ -158,8 +160,9 @@ export class RangeTombstones {
   }
 
   /**
-   * When the tombstone expires that `range` leaves in place of a value with this stamp (rule T1). Undefined if it leaves
-   * none: a prefix covers the older values of the key too, and an old value counts as purged (rule P7).
+   * The expiry of the key tombstone that `range` leaves in place of a value with this stamp (deletes.md T1). Undefined
+   * if it leaves none: a prefix covers the older values of the key too, and an old value counts as purged
+   * (replication.md P7).
    */
   leftUntilMs(range: RangeTombstone, stamp: number, nowMs: number): number | undefined {
     const untilMs = stampMs(stamp) + this.ttlMs
@@ -205,7 +208,9 @@ export class RangeTombstones {
     for (const one of added) this.#onAdded(one)
   }
 
-  /** All tombstones last this much longer. They count as added again, because peers may have refused them as expired. */
+  /**
+   * All tombstones last this much longer. They count as added again, because peers may have refused them as expired.
+   */
   prolong(ms: number): void {
     for (const tombstone of this.since()) {
       const prolonged = { ...tombstone, renewedMs: agesFromMs(tombstone) + ms }
@@ -306,7 +311,7 @@ function emptyGroup(ofAllCaches: Sums): Group {
   return { byText: new TombstonesByText(ofAllCaches), lengths: new Set(), highestStamp: 0 }
 }
 
-/** Removes the first tombstones, up to one that stays. */
+/** Removes tombstones from the front until the predicate fails. */
 function removeWhile(byText: Map<string, RangeTombstone>, isOver: (tombstone: RangeTombstone) => boolean): void {
   for (const [text, tombstone] of byText) {
     if (!isOver(tombstone)) return

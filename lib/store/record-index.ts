@@ -1,18 +1,18 @@
 /**
- * The lists and sums that each record is part of. They change here and nowhere else.
+ * Maintains the lists and totals that each record is part of. No other file changes them.
  *
  *     every record ─┬─ the log of its partition, in the order of the last changes, and the count of the partition
  *                   └─ an eviction order ─┬─ own value: see `eviction.ts`
  *                                         ├─ own tombstone: the oldest first
  *                                         └─ copy, value or tombstone: the oldest first
  *
- * Each change of a record has the next position in the log of its partition. So a member that has followed the log up to
- * a position lacks exactly the records behind it. Nothing is kept for that beside the records themselves.
+ * Each change of a record takes the next position in the log of its partition. A member that has followed the log up to
+ * a position therefore lacks exactly the records after it. The log needs no storage besides the records.
  *
- * A record is a copy if another member is the primary of its partition. Otherwise it is an own record. `setRole`
- * changes the role of this member, which is at first the primary of all partitions. A partition may have millions of
- * records, so each of them changes its eviction order later: when its turn comes to make room, by the sweep, or before
- * another partition is dropped in its place.
+ * A record is a *copy* if another member is the primary of its partition. Otherwise it is an *own* record. This member
+ * starts as the primary of all partitions, and `setRole` changes that. A partition may have millions of records, so
+ * they move to the other eviction order lazily: when they are next in line for eviction, when the sweep visits them, or
+ * before another partition would be dropped in their place.
  */
 import type { Random } from '../base/ports/runtime.ts'
 import { CacheUsage, CacheUsages } from './cache-usage.ts'
@@ -32,7 +32,7 @@ export class RecordIndex {
   copyBytes = 0
   /** Set by the store. True if a range tombstone covers the record, which is removed later (`sweeper.ts`). */
   isCovered: (id: number) => boolean = () => false
-  /** The same, if the record will leave no tombstone of its own. */
+  /** Like `isCovered`, but only if the record will leave no tombstone of its own. */
   willBePurged: (id: number) => boolean = () => false
   /** The latest time that the store has seen. */
   nowMs = Number.NEGATIVE_INFINITY
@@ -40,8 +40,8 @@ export class RecordIndex {
   readonly #partitions = new LinkedRows(this.#rows, PARTITION_LINKS, PARTITIONS_MAX)
   readonly #lastPositions = new Float64Array(PARTITIONS_MAX)
   /**
-   * The number of records by partition and number of backups. Most caches have the same number of backups. Their counts lie
-   * side by side, so most of this memory is never touched.
+   * The number of records by partition and number of backups. Most caches have the same number of backups. Their counts
+   * lie side by side, so most of this memory is never touched.
    */
   readonly #counts = new Int32Array(PARTITIONS_MAX * BACKUP_COUNTS)
   readonly #isCopy = new Uint8Array(PARTITIONS_MAX)
@@ -80,7 +80,10 @@ export class RecordIndex {
     return this.#partitions.ids(partition)
   }
 
-  /** The first record behind this position, or `NO_RECORD`. The search begins at the end, where followers are. */
+  /**
+   * The first record after this position, or `NO_RECORD`. Followers are mostly near the end, so the search starts
+   * there.
+   */
   firstAfter(partition: number, position: number): number {
     let first = NO_RECORD
     for (let id = this.#partitions.last(partition); this.#isAfter(id, position); id = this.#partitions.before(id))
@@ -109,7 +112,7 @@ export class RecordIndex {
     if (position > this.lastPosition(partition)) this.#lastPositions[partition] = position
   }
 
-  /** The log ends here again, so later positions are given anew. */
+  /** Truncates the log to this position, so that later positions are assigned again. */
   lowerPosition(partition: number, position: number): void {
     if (position < this.lastPosition(partition)) this.#lastPositions[partition] = position
   }
@@ -140,7 +143,7 @@ export class RecordIndex {
     this.#isCopy[partition] = isPrimary ? 0 : 1
   }
 
-  /** Moves a record to the eviction order of its present role. False if it is there. */
+  /** Moves a record to the eviction order of its current role. Returns false if it was already there. */
   reorder(id: number): boolean {
     const flags = this.#rows.get(id, FLAGS)
     if (((flags & FLAG.copy) !== 0) === this.isCopy(flags & PARTITION_MASK)) return false
@@ -179,7 +182,7 @@ export class RecordIndex {
     return id !== NO_RECORD && this.#rows.positionOf(id) > position
   }
 
-  /** Nearly always, the place is the last one. */
+  /** Inserts the record into the log by its position. That is nearly always at the end. */
   #linkAt(id: number, position: number): void {
     const partition = this.records.partitionOf(id)
     let previous = this.#partitions.last(partition)

@@ -5,7 +5,7 @@ import { isWideKey } from './key-index.ts'
 import { type Lifetime, lifetimeBytes, supersedesUntilOf, withSupersedesUntil } from './lifetime.ts'
 import type { RegionMode } from './region-mode.ts'
 
-/** A value or a tombstone. The store does not decode the bytes: only the process that asks for the value does. */
+/** A value or a tombstone. The store never decodes the bytes; only the process that reads the value does. */
 export interface StoredRecord {
   readonly namespace: string
   readonly key: string
@@ -17,13 +17,15 @@ export interface StoredRecord {
   /** A time of the mesh clock, set once by the primary. `Infinity` never expires. */
   readonly expiresAtMs: number
   /**
-   * The origin has no row. A value says that the loader has found none, and spares the origin the next call. A tombstone
-   * says that write-behind deletes the row too, and not only the key in the cache.
+   * The origin has no row. On a value, it caches that the loader found none, which saves the next call. On a tombstone,
+   * it means that write-behind deletes the row too, and not only the key in the cache.
    */
   readonly negative: boolean
-  /** Other regions must hear of the record, because the application has changed the key in this region. */
+  /** The record must be sent to other regions, because the application has changed the key in this region. */
   readonly isForRegions: boolean
-  /** The mode of the cache at the write. It counts while no member declares the cache, as after a restart or a deploy. */
+  /**
+   * The mode of the cache at the write. It counts while no member declares the cache, as after a restart or a deploy.
+   */
   readonly regions: RegionMode
   /** The number of backups. It travels with the record, because a replica may not know the options of the cache. */
   readonly backups: number
@@ -34,23 +36,28 @@ export interface StoredRecord {
   readonly lifetime?: Lifetime | undefined
 }
 
-/** A change that is replaced before other regions have heard of it stays under this prefix. No encoded key has it. */
+/**
+ * The key prefix that preserves a change which is overwritten before other regions have received it. No encoded key
+ * begins with it.
+ */
 export const ASIDE = '~'
 
 /**
- * Copies a value for a reader, in place of the store. It gets the memory of the record itself. `isFinal`: this memory is
- * never written again, so `retain` is enough (`base/memory.ts`).
+ * Lets a reader copy a value itself. `bytes` is a view of the store's memory. If `isFinal`, that memory is never
+ * written again, so `retain` is enough (`base/memory.ts`).
  */
 export type Copy = (bytes: Uint8Array, isFinal: boolean) => Uint8Array
 /** Makes no copy. The bytes are valid until the next change of the store. */
 export const IN_PLACE: Copy = bytes => bytes
 
-/** The cost beside key and value: a row, a bucket, the first word of the cell, rounding, and the table of evicted keys. */
+/**
+ * The cost beside key and value: a row, a bucket, the first word of the cell, rounding, and the table of evicted keys.
+ */
 const OVERHEAD_BYTES = 80 + EVICTED_KEY_BYTES_PER_RECORD
 
 /**
- * A larger value has pages of its own (`base/pages.ts`). With a lower limit, values would waste more of their last page,
- * and reach the limit on mappings in a smaller store.
+ * A larger value has pages of its own (`base/pages.ts`). With a lower limit, values would waste more of their last
+ * page, and reach the limit on mappings in a smaller store.
  */
 export const SLAB_VALUE_BYTES_MAX = 64 * 1024
 
@@ -70,9 +77,9 @@ export function keyBytes(units: number, isWide: boolean): number {
 }
 
 /**
- * The tombstone that takes the place of a record that has expired or was evicted (rule T1). It has the version of the
- * record. The result is undefined if no older record can come back. `supersedesUntilMs` keeps it for `ttlMs` at most,
- * because rule P7 covers longer splits. If `supersedesUntilMs` is later, the tombstone passes it on to the next record.
+ * The tombstone that replaces an expired or evicted record, with the same version (deletes.md T1). Undefined if no
+ * older record can come back. `supersedesUntilMs` keeps it for `ttlMs` at most, because purge marks cover longer splits
+ * (replication.md P7). If `supersedesUntilMs` is later, the tombstone passes it on to the next record.
  */
 export function stubOf(
   record: StoredRecord,
@@ -92,8 +99,9 @@ export function stubOf(
 }
 
 /**
- * The tombstone that takes the place of a value whose tag was invalidated (rule T1). Its version is one step higher: in a
- * merge, a value wins over a tombstone of the same version, and the other side of a split may still have this value.
+ * The tombstone that replaces a value whose tag was invalidated (deletes.md T1). The other side of a split may still
+ * have this value, and in a merge a value wins over a tombstone of the same version. The tombstone's version is
+ * therefore one higher.
  */
 export function tombstoneAfterTag(value: StoredRecord, expiresAtMs: number): StoredRecord {
   const expiry = withSupersedesUntil({ expiresAtMs, lifetime: undefined }, supersedesUntilOf(value, expiresAtMs))

@@ -1,23 +1,23 @@
 /**
- * How much other regions have to do with a cache. Each record keeps the mode of its cache. Other files ask the questions
- * below, so they need not know which modes there are.
+ * The region modes, which decide what a cache exchanges with other regions. Each record stores the mode of its cache.
+ * Other files use the predicates below, and so do not depend on the list of modes.
  */
 
 /** The order is part of rows, messages and files. */
 export const REGION_MODES = ['none', 'invalidate', 'fetch', 'copy'] as const
 export type RegionMode = (typeof REGION_MODES)[number]
 
-/** A change takes its value along, so other regions have a copy of it. */
+/** Whether changes are sent with their values, so that other regions have a copy. */
 export function sendsValues(mode: RegionMode | undefined): boolean {
   return mode === 'copy'
 }
 
-/** A cache whose mode is unknown takes the values that come, because they are not sent again. */
+/** Whether received values are stored. They are if the mode is unknown, because they are not sent again. */
 export function takesValues(mode: RegionMode | undefined): boolean {
   return mode === undefined || sendsValues(mode)
 }
 
-/** Each load asks the other regions first. */
+/** Whether each load first requests the value from the other regions. */
 export function asksFirst(mode: RegionMode | undefined): boolean {
   return mode === 'fetch' || mode === 'copy'
 }

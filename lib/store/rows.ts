@@ -16,15 +16,15 @@
  *     word 14       position of the cell
  *     word 15       length of the value and of the key
  *
- * Near copies have a table of their own (`cache/near-cache/copy-table.ts`). They are in no log, so words 4 to 7 of their
- * rows hold the fields of `NEAR_COPY` instead.
+ * Near copies have a table of their own (`cache/near-cache/copy-table.ts`). They are in no log, so words 4 to 7 of
+ * their rows hold the fields of `NEAR_COPY` instead.
  *
  * A row is one CPU cache line. So hash, links, times and position cost one cache miss together. In
  * columns they would cost one each.
  *
  * Rows lie in chunks of 1,024. Growth adds a chunk and copies nothing, so it causes no pause. New records take the
- * lowest chunk with a free row. After many records are removed, the sweep moves the others there too. So the last chunks
- * become empty, and go back to the system.
+ * lowest chunk with a free row. After many records are removed, the sweep moves the others there too. So the last
+ * chunks become empty, and go back to the system.
  *
  * Words are signed. A number of 2³¹ or more would become an object on the heap with every function call.
  *
@@ -88,7 +88,7 @@ export const FLAG = {
   copy: 1 << 23,
   /** The value is preceded by its lifetime (`lifetime.ts`). */
   hasLifetime: 1 << 24,
-  /** Other regions must hear of the record. */
+  /** The record must be sent to other regions. */
   forRegions: 1 << 29
 } as const
 

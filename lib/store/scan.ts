@@ -1,7 +1,7 @@
 /**
- * The records of one partition, as other members see them: the latest changes, or the names.
+ * Lists the records of one partition for other members: either the latest changes in pages, or the keys.
  *
- * Not promised: a snapshot. A record that changes between two pages of changes is in the later one.
+ * The pages are not a snapshot. A record that changes between two pages appears in the later one.
  */
 import type { TombstoneTarget } from './range-tombstones.ts'
 import { type Copy, entryBytes, type StoredRecord } from './record.ts'
@@ -23,7 +23,7 @@ export interface ChangesQuery {
   readonly partition: number
   /** Only records with at least this many backups. */
   readonly rank: number
-  /** The asker has all records up to this position … */
+  /** The requester has all records up to this position … */
   readonly after: number
   /** … except for those with fewer backups than this. */
   readonly below: number
@@ -38,23 +38,24 @@ export interface ChangesPage {
   readonly isComplete: boolean
 }
 
-/** A page never takes longer than some milliseconds, because reads wait for it. */
+/** Keeps the time to build a page to a few milliseconds, because it blocks reads. */
 const PAGE_CHANGES_MAX = 1_024
 const LAST_PAGE_BYTES_MAX = 8 * 1024 * 1024
-/** The reader has all pages so far. */
+/** The `end` of a reader that has received all pages so far. */
 export const NO_END = Number.POSITIVE_INFINITY
 
 /**
- * The size limit of the next page. `end` was the last position when the reader began, and all changes behind it share one
- * page. Otherwise two large keys that change between all pages would never let it finish, and it would get only the first.
+ * The size limit of the next page. `end` was the last position when the reader began, and all changes after it share
+ * one page. Otherwise, if two large keys changed between all pages, the reader would never finish, and would only ever
+ * receive the first key.
  */
 export function pageBytesMax(from: number, end: number, bytesMax: number): number {
   return from < end ? bytesMax : LAST_PAGE_BYTES_MAX
 }
 
 /**
- * Returns at least one change if there is one. Records that a tombstone covers are changes too, because the receiver may
- * have an older record of the key that it does not cover.
+ * Returns at least one change if there is one. Records that a tombstone covers are changes too, because the receiver
+ * may have an older record of the key that it does not cover.
  */
 export function changesIn(index: RecordIndex, query: ChangesQuery, bytesMax: number): ChangesPage {
   const { partition, rank, after, below, from, copy } = query

@@ -1,22 +1,23 @@
 /**
- * Frees the memory of records that nobody can read any more. They have expired, or a range tombstone covers them. The
- * sweep also moves records to another eviction order, if this member has become primary of their partition, or is no more.
- * And it moves records to lower rows, because a single one would keep all free rows below it in memory.
+ * Frees records that have expired, or that a range tombstone covers. The sweep also does two kinds of maintenance. It
+ * moves records to another eviction order after this member's role in their partition has changed. And it moves records
+ * out of high rows, because a single one would keep all free rows below it allocated.
  *
- * No record needs a timer, and no tombstone a scan. The sweep looks at one row after the other, and begins again at the
- * end. It looks at a few rows for each new key, so that a fast writer does not fill the store with expired values. The rest
- * is done while nobody uses the store (`expiry-timer.ts`). A read that finds such a record removes it too.
+ * The sweep visits the rows in an endless cycle, so no record needs a timer, and no tombstone a scan of its own. It
+ * checks a few rows for each new key, so that a fast writer cannot fill the store with expired values. A timer does the
+ * rest (`expiry-timer.ts`). A read that finds such a record removes it too.
  *
- * After another tombstone, the sweep looks once at all rows for records that are covered. From then on there are none,
+ * After each new range tombstone, the sweep checks all rows once for covered records. After that lap there are none,
  * because the store refuses new ones.
  *
  * A sweep that *hurries* runs every 20 ms, and may take a third of a core. So it hurries only
  * - while it finds many dead records,
  * - for one lap after a first tombstone, and after one for all of a large cache,
- * - and if a tombstone could expire before its records are removed. A newcomer would get these records, but refuse the tombstone.
+ * - and if a tombstone could expire before its records are removed. A new member would receive these records, but
+ *   refuse the tombstone.
  *
- * Another member may have an older value of the key, without the tag. So a value that a tag removes leaves a tombstone
- * (deletes.md T1). Any other covered record counts as purged (P7).
+ * Another member may have an older value of the key, without the tag. A value that a tag removes therefore leaves a
+ * tombstone (deletes.md T1). Any other covered record counts as purged (replication.md P7).
  */
 import { type Evictor, VOID_STAMP } from './memory-limit.ts'
 import type { RangeTombstone, RangeTombstones } from './range-tombstones.ts'
@@ -24,7 +25,9 @@ import type { RecordIndex } from './record-index.ts'
 import { EXPIRES_AT, FLAG, NO_RECORD, STAMP } from './rows.ts'
 import { RowTarget } from './scan.ts'
 
-/** With fewer dead records among the rows, the sweep would free too little memory for its work. */
+/**
+ * The sweep hurries only if more than this share of the rows is dead. Below it, the work would free too little memory.
+ */
 const DEAD_SHARE_MIN = 1 / 16
 /** Each row is seen within two laps. So a lap may take this part of the lifetime of a tombstone. */
 const LAP_SHARE_MAX = 1 / 4
@@ -37,7 +40,7 @@ export class Sweeper {
   readonly #evictor: Remover
   /** The row that was looked at last. */
   #row = 0
-  /** A tombstone may cover records until the sweep has come to the last row so many times. */
+  /** How many more times the sweep must pass the last row before no covered record can remain. */
   #lapsLeft = 0
   #hurriedRowsLeft = 0
   #isFinding = false
@@ -50,7 +53,10 @@ export class Sweeper {
     this.#evictor = evictor
   }
 
-  /** There is another tombstone. The lap that has begun does not count. */
+  /**
+   * Starts looking for the records that a new tombstone covers. The current lap is partial, so it takes another full
+   * one.
+   */
   seekCovered({ kind, namespace, text, isFolded }: RangeTombstone): void {
     // A full table folds a tombstone with each clear, so the sweep would hurry for ever.
     const freesMuch = kind === 'prefix' && text === '' && !isFolded && this.#isLarge(namespace)
@@ -69,7 +75,7 @@ export class Sweeper {
     return this.#lapsLeft > 0
   }
 
-  /** A tombstone that has expired by this time covers no record any more. It was here before a full lap began. */
+  /** Tombstones that expired by this time can be removed: a full lap has run since they were added. */
   get sweptMs(): number {
     return this.mayHaveCovered ? this.#fullLapBeganMs : this.#index.nowMs
   }
@@ -98,13 +104,16 @@ export class Sweeper {
     return this.#tombstones.tombstoneOver(new RowTarget(this.#index, id), stamp, nowMs)
   }
 
-  /** When the tombstone expires that a covered record leaves. Undefined if it leaves none. */
+  /** The expiry of the tombstone that a covered record leaves. Undefined if it leaves none. */
   #leftUntilMs(id: number, range: RangeTombstone): number | undefined {
     const { records, nowMs } = this.#index
     return this.#evictor.canInvalidate(id) ? this.#tombstones.leftUntilMs(range, records.stampOf(id), nowMs) : undefined
   }
 
-  /** Returns the id. If the record is covered, it is removed, and the result is `NO_RECORD`. Its tombstone may stay. */
+  /**
+   * Removes the record if it is covered. Returns `NO_RECORD` if the row is gone, and the id if the record or its
+   * tombstone remains.
+   */
   dropIfCovered(id: number): number {
     const range = this.#tombstoneOver(id)
     return range === undefined ? id : this.#drop(id, range)
@@ -127,7 +136,8 @@ export class Sweeper {
     const wasValue = !this.#index.isTombstone(id)
     const isRemoved = this.#evictor.drop(usage, id)
     if (isRemoved) this.#evictor.listener.vanished(name, partition, position)
-    // A value counts also if its tombstone stays, because the end of that one counts only older versions.
+    // A value is reported even if its tombstone stays, because the expiry of that tombstone reports only older
+    // versions.
     if (isRemoved || wasValue) this.#evictor.listener.cleared(partition, position, purge, isLate)
     return isRemoved ? NO_RECORD : id
   }

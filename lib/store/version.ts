@@ -1,19 +1,19 @@
 /**
- * Versions, and the mesh clock that makes them: a hybrid logical clock (rule C1).
+ * Versions, and the mesh clock that issues them: a hybrid logical clock (clock.md C1).
  *
- * A version is one number, the stamp: milliseconds since 2020 times 4096, plus a counter. So it sorts like a time, and
- * two stamps of one member are never equal. Those of two members can only be equal for one key if a split lets both of
- * them write it in the same 1/4096 ms. Then the next primary keeps one of the two records for all (`replication/state/merge-decision.ts`).
+ * A version is one number, the stamp: milliseconds since 2020 times 4096, plus a counter. It sorts like a time, and two
+ * stamps of one member are never equal. Two members can give one key the same stamp only if a split lets both write it
+ * in the same 1/4096 ms. The next primary then picks one of the two records (`replication/state/merge-decision.ts`).
  *
  * The mesh clock of a member is its monotonic clock plus an offset. Every frame carries the sender's clock, and a
  * higher clock raises the receiver's. So the clock is never below a version that this member has made or received. Wall
  * clocks of different machines are never compared.
  *
- * The highest of several clocks gains each time that another one is the fastest, and newcomers inherit that lead. So a
- * mesh clock that is far ahead of its wall clock runs a little slower.
+ * The maximum of several clocks drifts ahead, because it always follows whichever is fastest, and new members inherit
+ * that lead. To compensate, a mesh clock that is far ahead of its wall clock runs slightly slower.
  *
- * Not promised: real time. The mesh clock follows the fastest clock in the mesh, but only so far. `cluster/rpc/clock-vote.ts`
- * decides what happens beyond that.
+ * The mesh clock is not real time. It follows the fastest clock in the mesh, up to `CLOCK_LEAD_MS_MAX`.
+ * `cluster/rpc/clock-vote.ts` decides what happens beyond that.
  */
 import { assert } from '../base/assert.ts'
 import type { Clock } from '../base/ports/runtime.ts'
@@ -26,11 +26,14 @@ const COUNTS_PER_MS = 4096
 /** Later stamps would lose their exactness. This is some 60 years after the epoch. */
 const CLOCK_MS_MAX = Number.MAX_SAFE_INTEGER / COUNTS_PER_MS - 365 * 86_400_000
 
-/** The peers of a member may move its clock by so much, all of them together. */
+/** The maximum by which all peers together may advance a member's clock. */
 export const CLOCK_LEAD_MS_MAX = 60_000
 /** One member may have been moved a little further than another, and they still accept each other. */
 const TOLERANCE_MS = 1_000
-/** A time service corrects a clock by letting it run up to a tenth faster. Others may follow it for as long as that takes. */
+/**
+ * A time service corrects a clock by letting it run up to a tenth faster. Others may follow it for as long as that
+ * takes.
+ */
 const DRIFT_SHARE = 0.1
 /** Wall clocks mostly differ by less. Otherwise only one side of a split would slow down. */
 const WALL_LEAD_MS_MAX = 15_000
@@ -57,7 +60,7 @@ export function isFarAhead(meshMs: number, wallMs: number): boolean {
 /** All two-digit strings in base 36. */
 const DIGIT_PAIRS = Array.from({ length: 36 ** 2 }, (_, i) => i.toString(36).padStart(2, '0'))
 const PAIR = DIGIT_PAIRS.length
-/** The first seven digits change every 0.4 s, so the last ones are kept. */
+/** Memoizes the first seven digits, which change only every 0.4 s. */
 const lastHead = { number: 0, text: '0000000' }
 
 /**
@@ -66,7 +69,10 @@ const lastHead = { number: 0, text: '0000000' }
  */
 export function versionText({ stamp }: { readonly stamp: number }): string {
   const head = Math.floor(stamp / PAIR ** 2)
-  if (head !== lastHead.number) Object.assign(lastHead, { number: head, text: head.toString(36).padStart(7, '0') })
+  if (head !== lastHead.number) {
+    lastHead.number = head
+    lastHead.text = head.toString(36).padStart(7, '0')
+  }
   const tail = (stamp - head * PAIR ** 2) | 0
   return lastHead.text + DIGIT_PAIRS[(tail / PAIR) | 0] + DIGIT_PAIRS[tail % PAIR]
 }
@@ -80,7 +86,7 @@ export function parseVersion(text: unknown): number | undefined {
 
 /** The clock that all members share. */
 export class MeshClock {
-  /** This member has taken over a lower clock. Times that were over may lie ahead again. */
+  /** Emitted when this member has adopted a lower clock. Times that had passed may be in the future again. */
   readonly wentBack = new Signal<void>()
   /** This member has come back with its files. */
   isFromFiles = false
@@ -109,7 +115,7 @@ export class MeshClock {
     return this.at(this.#clock.monotonic())
   }
 
-  /** The same for a caller that has just read the monotonic clock. */
+  /** Like `now`, for a caller that has just read the monotonic clock. */
   at(monotonicMs: number): number {
     return Math.max(monotonicMs * this.#rate + this.#offsetMs, this.#lastStamp / COUNTS_PER_MS)
   }
@@ -133,7 +139,9 @@ export class MeshClock {
     return this.passingStamp()
   }
 
-  /** The same for a value that this process does not store. It does not keep the clock from going back (`hear`). */
+  /**
+   * Like `stamp`, for a value that this process does not store. It does not keep the clock from going back (`hear`).
+   */
   passingStamp(): number {
     const stamp = Math.max(this.#lastStamp + 1, Math.ceil(this.now() * COUNTS_PER_MS))
     assert(stamp > this.#lastStamp && Number.isSafeInteger(stamp), 'stamps rise and stay exact')
@@ -159,14 +167,14 @@ export class MeshClock {
   }
 
   /**
-   * Takes the clock of a peer into account. The answer is false if that clock is invalid, or too far ahead. Nothing has
-   * changed then.
+   * Merges the clock of a peer into this one. Returns false, and changes nothing, if it is invalid or too far ahead.
    *
-   * `isJoining`: the peer belongs to a mesh that serves. If this member has made no version, it takes over the first such
-   * clock, even a lower one. So a host with a wrong wall clock does not pull a running mesh into the future. Members that
-   * start together take the latest of their clocks.
+   * `isJoining`: the peer belongs to a mesh that serves. If this member has made no version, it takes over the first
+   * such clock, even a lower one. So a host with a wrong wall clock does not pull a running mesh into the future.
+   * Members that start together take the latest of their clocks.
    *
-   * `isFirst`: the peer has not heard of this member yet. It may take over this clock, so this one does not follow.
+   * `isFirst`: the peer has received nothing from this member yet. It may adopt this clock, so this one does not
+   * follow.
    */
   hear(peerMs: number, isJoining = false, isFirst = false): boolean {
     const isBehindFiles = peerMs < this.#filesUntilMs
@@ -198,7 +206,7 @@ export class MeshClock {
     return true
   }
 
-  /** The limit is for all moves together. So a peer gets no further by sending more frames. */
+  /** Advances the clock. The limit applies to all advances together, so a peer gains nothing by sending more frames. */
   #follow(peerMs: number, aheadMs: number): boolean {
     const nowMs = this.#clock.monotonic()
     const movedMs = Math.max(0, this.#movedMs - (nowMs - this.#movedAtMs) * DRIFT_SHARE)
