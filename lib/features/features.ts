@@ -1,6 +1,6 @@
 /**
- * The features of every member. Two more depend on options, and `create.ts` adds them: `persist` needs a disk, and
- * `thread` makes two members.
+ * The features that every member has. `create.ts` adds two more, depending on the options: `persist`, which needs a
+ * disk, and `thread`, which runs two members.
  */
 import type { MakeFeature } from '../member/build-member.ts'
 import { keyFilter } from './key-filter/feature.ts'

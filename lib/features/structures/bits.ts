@@ -35,7 +35,7 @@ export const countBits: Command = ([first, last, unit, ...more], held) => {
   const bytes = bytesOf(held.value)
   if ((last === undefined && first !== undefined) || more.length > 0) throw new Refusal(SYNTAX_ERROR)
   const [from, to] = rangeOf(bytes, first, last, unit)
-  // Two places before the first bit are the first one, but not if they are the wrong way round.
+  // Offsets before the start are clamped to 0, but a reversed range of two negative offsets must still be empty.
   const isEmpty = first !== undefined && integerOf(first) < 0 && integerOf(last) < integerOf(first)
   return { reply: isEmpty ? 0 : onesBetween(bytes, from, to) }
 }
@@ -56,17 +56,19 @@ export const findBit: Command = ([given, first, last, unit, ...more], held) => {
   return { reply: bit === 0 && last === undefined && from < to ? to : -1 }
 }
 
-/** The first bit of a range, and the one behind it. Both ends belong to the range, and a negative one counts from the end. */
+/** Converts an inclusive range, in which negative offsets count from the end, to a half-open range of bits. */
 function rangeOf(bytes: Buffer, first?: Buffer, last?: Buffer, unit?: Buffer): readonly [from: number, to: number] {
-  const [from, to] = [first, last].map((place, i) => (place === undefined ? -i : integerOf(place))) as [number, number]
+  const from = first === undefined ? 0 : integerOf(first)
+  const to = last === undefined ? -1 : integerOf(last)
   if (!['', 'BIT', 'BYTE'].includes(wordOf(unit))) throw new Refusal(SYNTAX_ERROR)
   const unitBits = wordOf(unit) === 'BIT' ? 1 : 8
   const size = (bytes.length * 8) / unitBits
-  const [start, end] = [from, to].map(place => Math.max(0, place < 0 ? place + size : place)) as [number, number]
+  const start = Math.max(0, from < 0 ? from + size : from)
+  const end = Math.max(0, to < 0 ? to + size : to)
   return [start * unitBits, (Math.min(end, size - 1) + 1) * unitBits]
 }
 
-/** Counts from one bit to the one before another. */
+/** Counts the set bits from `from` up to, but excluding, `to`. */
 function onesBetween(bytes: Buffer, from: number, to: number): number {
   if (from >= to) return 0
   const part = Buffer.from(bytes.subarray(from >> 3, (to + 7) >> 3))

@@ -1,15 +1,15 @@
 /**
- * Commands of other members that wait at their primary (requests.md Q10).
+ * Queues heavy commands from other members at their primary, to spread them over several turns (requests.md Q10).
  *
- * A request may bring hundreds of commands, and each may decode or return a large value. In one turn they would stop this
- * process for seconds, and their replies would not fit into the link.
+ * A request may bring hundreds of commands, and each may decode or return a large value. In one turn they would stop
+ * this process for seconds, and their replies would not fit into the link.
  *
  *   command ─┬─ it is heavy, and this turn has done enough work ─┬─▶ queue of its sender ─▶ a later turn
- *            ├─ it is heavy, and earlier replies have not left ──┤
+ *            ├─ it is heavy, and earlier replies are unsent ─────┤
  *            ├─ a change of its key waits ───────────────────────┘
  *            └─ otherwise ─▶ at once
  *
- * Work counts in bytes and not in time. So commands wait only in a burst, however slow the machine is.
+ * Work is measured in bytes and not in time, so commands are queued only in a burst, however slow the machine is.
  */
 
 import { recordName } from '../../base/bytes.ts'
@@ -22,13 +22,13 @@ import type { Context } from '../../cluster/topology/context.ts'
 import type { Store } from '../../store/store.ts'
 import { traitOf } from './commands.ts'
 
-/** Decoding a sorted set of this size takes about 20 ms. */
+/** The budget of work for one turn. Decoding a sorted set of this size takes about 20 ms. */
 const TURN_BYTES_MAX = 512 * 1024
 /** Work on fewer bytes does not count. */
 export const SMALL_BYTES_MAX = 2 * 1024
-/** The changes of one peer that may wait. */
+/** Maximum size of the queued changes of one peer. */
 const QUEUED_BYTES_MAX = 32 * 1024 ** 2
-const AGAIN_MS = 5
+const BLOCKED_RETRY_MS = 5
 
 export interface CommandQueueDeps extends Pick<Context, 'clock' | 'meshClock' | 'outbox' | 'topology'> {
   readonly store: Pick<Store, 'valueInPlace'>
@@ -62,8 +62,8 @@ class PeerQueue {
     return true
   }
 
-  /** Returns the bytes of the change. */
-  makeFirst(): number {
+  /** Applies the first change, and returns its size. */
+  applyFirst(): number {
     const first = this.#waiting.shift() as Waiting
     if (this.#lastOfKey.get(first.name) === first) this.#lastOfKey.delete(first.name)
     this.#bytes -= first.bytes
@@ -82,21 +82,21 @@ export class CommandQueue implements ChangeQueue {
     this.#deps = deps
   }
 
-  /** A command has decoded, encoded or returned so many bytes. */
+  /** Charges this turn for the bytes that a command has decoded, encoded or returned. */
   worked(bytes: number): void {
     if (bytes <= SMALL_BYTES_MAX) return
     this.#workedBytes += bytes
     this.#schedule()
   }
 
-  get #isTurnOver(): boolean {
+  get #isBudgetSpent(): boolean {
     return this.#workedBytes >= TURN_BYTES_MAX
   }
 
   mustWait(peer: PeerId, change: Change): boolean {
     if (this.#queues.size > 0 && this.#queues.get(peer)?.has(change)) return true
     if (change.type !== 'apply') return false
-    return (this.#isTurnOver || !this.#deps.outbox.hasCapacityForAnswer(peer)) && this.#isHeavy(change)
+    return (this.#isBudgetSpent || !this.#deps.outbox.hasCapacityForAnswer(peer)) && this.#isHeavy(change)
   }
 
   #isHeavy({ namespace, key, command }: ChangeOf<'apply'>): boolean {
@@ -116,25 +116,25 @@ export class CommandQueue implements ChangeQueue {
   #schedule(isBlocked = false): void {
     if (this.#isScheduled) return
     this.#isScheduled = true
-    if (isBlocked) this.#deps.clock.after(AGAIN_MS, () => this.#nextTurn())
+    if (isBlocked) this.#deps.clock.after(BLOCKED_RETRY_MS, () => this.#nextTurn())
     else this.#deps.clock.defer(() => this.#nextTurn())
   }
 
   #nextTurn(): void {
     const { outbox, topology } = this.#deps
     this.#workedBytes = 0
-    // A peer goes to the end of the map after each change, so the loop comes to it again.
+    // Round robin: a peer moves to the end of the map after each change, so the loop visits it again.
     for (const [peer, queue] of this.#queues) {
       // After a stall, another member may be primary (membership.md M6).
-      if (this.#isTurnOver || !topology.isCertain()) break
+      if (this.#isBudgetSpent || !topology.isCertain()) break
       if (!outbox.hasCapacityForAnswer(peer)) continue
       this.#queues.delete(peer)
-      const bytes = queue.makeFirst()
+      const bytes = queue.applyFirst()
       this.#workedBytes += bytes
       if (!queue.isEmpty) this.#queues.set(peer, queue)
     }
-    const isBlocked = !this.#isTurnOver
-    // New requests get a share of their own. So a single command need not wait for a long queue.
+    const isBlocked = !this.#isBudgetSpent
+    // New requests get a fresh budget, so that a single command need not wait for a long queue.
     this.#workedBytes = 0
     this.#isScheduled = false
     if (this.#queues.size > 0) this.#schedule(isBlocked)

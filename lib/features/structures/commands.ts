@@ -1,6 +1,6 @@
 /**
- * Changes of one value, which its primary makes in one step: the commands of Redis. Each is a pure function from the old
- * value and some arguments to a change and a reply.
+ * The table of Redis commands, which the primary applies atomically to one value. Each is a pure function from the old
+ * value and the arguments to a change and a reply.
  *
  * Every member knows all commands by name, so a primary needs no code of the application. A new command goes here, and
  * its reply into `CommandReplies` in `api/commands.ts`.
@@ -20,8 +20,9 @@ import * as strings from './strings.ts'
 
 /**
  * - `enlarges`: the command can turn a small value into a large value or a large reply (requests.md Q10).
- * - `readsOrWrites`: it may return a large value and change nothing, but write in a second run (Q10).
- * - `readsTime`, `readsType`: it suits a cache with `writer` or `tags`. The time needs no decoding, so any `codec` suits.
+ * - `readsOrWrites`: it may return a large value and change nothing, but write in a second run (requests.md Q10).
+ * - `readsTime`, `readsType`: it suits a cache with `writer` or `tags`. The time needs no decoding, so any `codec`
+ *   suits.
  */
 type Trait = 'enlarges' | 'readsOrWrites' | 'readsTime' | 'readsType'
 /** A row begins with the least and the greatest number of arguments. */

@@ -1,8 +1,9 @@
 /**
- * HyperLogLog: estimates the number of distinct elements in at most 12 KB, with a standard error of 0.81 %. The hash, the
- * registers and the estimator are those of Redis, so both give the same counts.
+ * HyperLogLog: estimates the number of distinct elements in at most 12 KB, with a standard error of 0.81 %. The hash,
+ * the registers and the estimator are those of Redis, so both give the same counts.
  *
- * A command has one key. So where `PFCOUNT` and `PFMERGE` of Redis take further keys, these take the values of those keys.
+ * A command has one key. So where `PFCOUNT` and `PFMERGE` of Redis take further keys, these take the values of those
+ * keys.
  */
 import { murmur64 } from './murmur.ts'
 import { bytesOf, type Command } from './outcome.ts'

@@ -13,7 +13,7 @@ function timeOf(unit: string, given: Buffer | undefined, now: number, command: s
   throw invalidTime(command)
 }
 
-/** The same for a command that refuses 0 and less. */
+/** Like `timeOf`, for a command that refuses 0 and less. */
 export function futureOf(unit: string, given: Buffer | undefined, now: number, command: string): number {
   if (integerOf(given) > 0) return timeOf(unit, given, now, command)
   throw invalidTime(command)
@@ -42,7 +42,10 @@ function conditionsOf(options: CommandArguments) {
   const words = options.map(wordOf)
   const unknown = words.findIndex(word => !['NX', 'XX', 'GT', 'LT'].includes(word))
   if (unknown !== -1) throw new Refusal(`ERR Unsupported option ${textOf(options[unknown])}`)
-  const [isNew, isReplaced, isLater, isEarlier] = ['NX', 'XX', 'GT', 'LT'].map(word => words.includes(word))
+  const isNew = words.includes('NX')
+  const isReplaced = words.includes('XX')
+  const isLater = words.includes('GT')
+  const isEarlier = words.includes('LT')
   if (isNew && (isReplaced || isLater || isEarlier))
     throw new Refusal('ERR NX and XX, GT or LT options at the same time are not compatible')
   if (isLater && isEarlier) throw new Refusal('ERR GT and LT options at the same time are not compatible')
@@ -54,7 +57,7 @@ export const persist: Command = (_, held) => {
   return { reply: 1, change: { lifetime: Number.POSITIVE_INFINITY } }
 }
 
-/** The time until the value expires, in units of so many milliseconds. A stale value has no time left. */
+/** The time until the value expires, in units of `unitMs`. A stale value has no time left. */
 export function timeLeft(unitMs: number): Command {
   return (_, held, { now }) => {
     if (held === undefined) return { reply: -2 }
@@ -63,7 +66,7 @@ export function timeLeft(unitMs: number): Command {
   }
 }
 
-/** When the value expires, in units of so many milliseconds since 1970. */
+/** When the value expires, in units of `unitMs` since 1970. */
 export function endTime(unitMs: number): Command {
   return (_, held) => {
     if (held === undefined) return { reply: -2 }

@@ -1,6 +1,6 @@
 /**
- * The hashes, sets, lists and streams that commands have used last, decoded. A version names the bytes of a record. So a value that
- * was written in another way meanwhile is not found here.
+ * Caches the decoded hashes, sets, lists and streams that commands have used recently. An entry is valid for one
+ * version of its record, so a value that was overwritten in another way is a miss.
  */
 
 import { LRUCache } from 'lru-cache'
@@ -11,7 +11,7 @@ import { countOfParts, kindOf } from './parts.ts'
 import type { LiveValue } from './run.ts'
 
 const BYTES_MAX = 32 * 1024 ** 2
-/** No value counts for more. So even the largest one stays, and is not decoded and encoded for each command. */
+/** Caps the size that one value is charged, so that even the largest one stays cached between commands. */
 const ONE_VALUE_BYTES_MAX = 24 * 1024 ** 2
 /** About the memory of a decoded value: for itself, for each of its parts, and for each encoded byte. */
 const BYTES_PER = { value: 1_024, part: 64, byte: 3 } as const

@@ -1,6 +1,6 @@
 /**
- * MurmurHash64A with the seed of Redis, which places an element in a HyperLogLog. It computes with pairs of 32-bit integers,
- * because `BigInt` would allocate at each step.
+ * MurmurHash64A with the seed of Redis, which places an element in a HyperLogLog. It computes with pairs of 32-bit
+ * integers, because `BigInt` would allocate at each step.
  */
 
 const SEED = 0xadc83b19

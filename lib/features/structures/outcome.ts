@@ -47,12 +47,12 @@ export interface Change {
 
 export type Command = (given: CommandArguments, held: Held | undefined, terms: Terms) => Outcome
 
-/** A refusal in the words of Redis. */
+/** A command was rejected. The message is the error text of Redis. */
 export class Refusal extends Error {}
 
 export const SYNTAX_ERROR = 'ERR syntax error'
 export const WRONG_TYPE = 'WRONGTYPE Operation against a key holding the wrong kind of value'
-/** A message carries no more. */
+/** The largest reply that fits into a message. */
 export const REPLY_BYTES_MAX = 15 * 1024 ** 2
 export const VALUE_TOO_LARGE = 'ERR the value would be too large. Use several keys.'
 export const REPLY_TOO_LONG = `ERR the reply has more than ${REPLY_BYTES_MAX} bytes. Ask for fewer parts.`

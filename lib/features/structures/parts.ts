@@ -7,8 +7,8 @@
  *   list         an array of Buffers           [Buffer.from('first')]
  *   stream       the same, with a trailer      see `streams.ts`
  *
- * Any other array is a value like an object, because Node stores lists of products as well. Fields and members are strings,
- * so that Node finds them. A command returns edits, and never changes the value itself.
+ * Any other array is a value like an object, because Node stores lists of products as well. Fields and members are
+ * strings, so that Node finds them. A command returns edits, and never changes the value itself.
  */
 import { type Edit, edit } from '../../base/codec/edits.ts'
 import type { Random } from '../../base/ports/runtime.ts'
@@ -54,8 +54,8 @@ const EMPTY: { readonly [K in keyof Structures]: () => Structures[K] } = {
   stream: () => [{ lastStreamId: '0-0', entriesBytes: 0 }]
 }
 /**
- * A value is decoded and sent as a whole, and other keys wait meanwhile. With so many parts, that takes less than a tenth
- * of a second. A field and its value are two parts, and so are a member and its score.
+ * Maximum number of parts in a value. It is decoded and sent as a whole, which blocks other keys, at this limit for
+ * less than a tenth of a second. A field and its value are two parts, and so are a member and its score.
  */
 export const PARTS_MAX = 2 ** 16
 
@@ -121,7 +121,10 @@ export function hasName(kind: Named): Command {
   return ([name], held) => ({ reply: Number(partsOf(kind, held).has(nameOf(name))) })
 }
 
-/** A part needs memory of its own. An argument would hold its whole message, and `Buffer.from` 8 KB of Node's pool. */
+/**
+ * Copies an argument into its own memory. A view would keep its whole message alive, and `Buffer.from` 8 KB of Node's
+ * pool.
+ */
 export function copied(given: Buffer | undefined): Buffer {
   const part = Buffer.allocUnsafeSlow((given as Buffer).length)
   part.set(given as Buffer)
@@ -161,8 +164,8 @@ export function textOfScore(score: number): string {
 }
 
 /**
- * `HRANDFIELD` and its relatives. Without a count they return one name, or null. `option` is the word that asks for the
- * values too.
+ * `HRANDFIELD` and its relatives. Without a count they return one name, or null. `option` is the keyword that requests
+ * the values too.
  */
 export function randomParts(kind: Named, option?: string): Command {
   return ([count, word, ...more], held, { random }) => {

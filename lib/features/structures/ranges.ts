@@ -5,7 +5,7 @@ import { bytesOfName } from './parts.ts'
 /** A member with its score. */
 export type Ranked = readonly [member: string, score: number]
 
-/** Each digit has one place in the pattern. Otherwise a long string would be tried in all ways, and block the process. */
+/** The pattern is unambiguous. Otherwise a long string would cause catastrophic backtracking, and block the process. */
 const NUMBER = /^[-+]?(\d+(\.\d*)?|\.\d+)(e[-+]?\d+)?$/i
 const INFINITE = /^([-+]?)inf(inity)?$/i
 

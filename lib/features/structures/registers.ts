@@ -1,5 +1,6 @@
 /**
- * The registers of a HyperLogLog as a string, in the format of Redis. So `GET` and `SET` move one between Redis and a cache.
+ * The registers of a HyperLogLog as a string, in the format of Redis. So `GET` and `SET` move one between Redis and a
+ * cache.
  *
  *   header   'HYLL', the encoding, 3 unused bytes, and 8 bytes in which Redis caches the count
  *   dense    6 bits for each register, the lowest bit first

@@ -11,10 +11,10 @@ import { type CacheDefinition, keepTermsOf } from '../../cluster/topology/cache-
 import { COMMAND_NAMES, traitOf } from './commands.ts'
 import { VALUE_TOO_LARGE } from './outcome.ts'
 
-/** A message carries no more, and names the length of each argument. */
+/** The most arguments that fit into a message, in bytes. The message also holds the length of each one. */
 const ARGUMENTS_BYTES_MAX = 15 * 1024 ** 2
 const ARGUMENT_OVERHEAD_BYTES = 16
-/** Only their values are compressed. The others change a small part, and would compress all of the value each time. */
+/** Only these commands compress the value. The others change a small part, and would recompress all of it each time. */
 const REPLACES_VALUE: ReadonlySet<CommandName> = new Set(['SET', 'SETNX', 'SETEX', 'PSETEX', 'GETSET'] as const)
 
 /** The request for a command. Its arguments are bytes, as a client of our Redis server sends them. */
@@ -59,7 +59,9 @@ export function applyOf(
 
 export function checkTakesCommands({ name, serializer, writer, tagsOf }: CacheDefinition): void {
   if (serializer === defaultCodec && writer === undefined && tagsOf === undefined) return
-  const option = writer !== undefined ? 'writer' : tagsOf !== undefined ? 'tags' : 'codec'
+  let option = 'codec'
+  if (writer !== undefined) option = 'writer'
+  else if (tagsOf !== undefined) option = 'tags'
   throw new MeshError(
     'ERR_MESH_OPTION',
     `The cache '${name}' has the option ${option}, so it does not take this command. Read the whole value with get, and write it with set or update.`,
@@ -68,7 +70,7 @@ export function checkTakesCommands({ name, serializer, writer, tagsOf }: CacheDe
 }
 
 export function bytesOfArgument(given: unknown, { name }: CacheDefinition): Uint8Array {
-  // The request leaves later, and may be sent again. The caller may change its bytes meanwhile.
+  // Copy the bytes: the request is sent later and may be retried, and the caller may change them meanwhile.
   if (given instanceof Uint8Array) return Buffer.from(given)
   if (typeof given === 'string' || typeof given === 'number') return Buffer.from(String(given))
   return refuse(
@@ -79,7 +81,10 @@ export function bytesOfArgument(given: unknown, { name }: CacheDefinition): Uint
   )
 }
 
-/** The primary knows the write, but its reply was too large to keep, or to travel with the record (requests.md Q1). */
+/**
+ * The error for a retried command that was applied, but whose reply was too large to keep or to travel with the record
+ * (requests.md Q1).
+ */
 export function lostReply({ name }: CacheDefinition, key: Key, command: string): MeshError {
   return new MeshError(
     'ERR_MESH_TIMEOUT',

@@ -62,15 +62,15 @@ interface EncodedOutcome {
 }
 
 /**
- * The space for edits, as a share of the value. When it is used up, all of the value is encoded again. The space does not
- * count as memory of the cache, so only a value that has used it up gets more.
+ * The space for edits, as a share of the value. When it is used up, all of the value is encoded again. The space does
+ * not count as memory of the cache, so only a value that has used it up gets more.
  */
 const HEADROOM_SHARE = { first: 1 / 16, later: 1 / 2 } as const
 const AT = { cache: 'commands', key: '' }
 /** A refusal may quote an argument. */
 const REFUSAL_LENGTH_MAX = 256
 
-/** The value before a command. It is decoded when somebody asks for it. */
+/** The value before a command. It is decoded on first access. */
 class Before implements Held {
   readonly expiresAt: number
   readonly #bytes: Uint8Array

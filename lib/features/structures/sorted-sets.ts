@@ -18,7 +18,7 @@ type Scores = ReadonlyMap<string, number>
 
 /** The members of sorted sets in their order. A set that is read and changed in turn is not sorted each time. */
 const orders = new WeakMap<object, Ranked[]>()
-/** More members are sorted faster than moved. */
+/** With more edits than this, sorting again is faster than moving each member. */
 const MOVED_MAX = 100
 
 function inOrder(scores: Scores): readonly Ranked[] {
@@ -37,7 +37,10 @@ function compare([a, low]: Ranked, [b, high]: Ranked): number {
   return Buffer.compare(bytesOfName(a), bytesOfName(b))
 }
 
-/** Plain names sort like their bytes, so they need no encoding. An application may have stored names that are no strings. */
+/**
+ * Plain names sort like their bytes, so they need no encoding. An application may have stored names that are no
+ * strings.
+ */
 function isPlain(name: string): boolean {
   return typeof name === 'string' && !/[\0\ud800-\udfff]/.test(name)
 }
@@ -64,7 +67,10 @@ function placeOf(order: readonly Ranked[], member: Ranked): number {
 /** `ZADD` with all its options. */
 export const addScores: Command = (given, held) => {
   const { options, pairs } = addOptionsOf(given)
-  const [isNew, isOld, isHigher, isLower] = ['NX', 'XX', 'GT', 'LT'].map(word => options.has(word))
+  const isNew = options.has('NX')
+  const isOld = options.has('XX')
+  const isHigher = options.has('GT')
+  const isLower = options.has('LT')
   const scores = partsOf('zset', held)
   const changes = new Map<string, number>()
   let added = 0

@@ -48,7 +48,7 @@ export async function transact<R>(
     done = await runOnCopy(transaction, before, terms)
     const { held } = done
     if (held === before) return undefined
-    // A value whose time is over is deleted.
+    // An expiry in the past deletes the value.
     if (held === undefined) return { value: null, expiresAt: 0 }
     return held.expiresAt === before?.expiresAt ? { value: held.value, tags: held.tags } : held
   }

@@ -7,8 +7,9 @@
  *                                    ▼
  *                           application: drain the mailbox, then read a copy
  *
- * A read that begins after the write has resolved finds the invalidation in the mailbox, however long the application was
- * blocked. The thread also notifies the application through its event loop, so that an idle one drains the mailbox too.
+ * A read that begins after the write has resolved finds the invalidation in the mailbox, however long the application
+ * was blocked. The thread also notifies the application through its event loop, so that an idle one drains the mailbox
+ * too.
  *
  * If the mailbox is full, the thread discards the message and leaves an `overflow` mark, which ends all copies.
  */
@@ -67,7 +68,7 @@ export class MailboxWriter {
     if (this.#ring.claimNotification()) this.#notify()
   }
 
-  /** A mark that the application has not taken yet covers this message too. */
+  /** If the last entry is an overflow mark that the application has not read yet, it covers this message too. */
   #markOverflow(): void {
     if (this.#isLastEntryOverflow && this.#ring.queuedBytes > 0) return
     this.#ring.write(this.#encode({ type: 'overflow' }))

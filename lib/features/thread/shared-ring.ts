@@ -1,6 +1,6 @@
 /**
- * A bounded queue of bytes in shared memory, with one writing and one reading thread. Unlike a `MessagePort`, it shows
- * the reader at the cost of one atomic load whether anything is queued, so each read of a near copy can check it.
+ * A single-producer, single-consumer ring buffer of bytes in shared memory. Unlike with a `MessagePort`, the reader can
+ * check for data with one atomic load, which is cheap enough for each read of a near copy.
  *
  * Both positions count bytes, and wrap around at 2³². Each is advanced by one thread only, after that has copied the
  * bytes. So the reader never sees a part of a write, even if the writer crashes.

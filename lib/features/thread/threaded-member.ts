@@ -6,9 +6,8 @@
  *     member of weight 0   ── a link ──   member
  *                          ◀─ mailbox ──
  *
- * Both are ordinary members, except that the thread confirms the invalidations of near copies (`mailbox.ts`). This file
- * adds what the application expects of its process as a whole: it starts and leaves with its keys, and its health is
- * that of both.
+ * Both are ordinary members, except that the thread confirms the invalidations of near copies (`mailbox.ts`). This
+ * class presents them to the application as one: they start and leave together, and their health is combined.
  */
 import { type Health, type HealthCheck, healthOfBoth } from '../../api/health.ts'
 import type { Mesh, ReadyOptions } from '../../api/mesh.ts'
@@ -25,11 +24,11 @@ import type { LeaveTime } from '../../member/leave.ts'
 import { LocalMember } from '../../member/local-member.ts'
 import { type Mailbox, MailboxReader } from './mailbox.ts'
 
-/** This member has so long to finish its calls, however long the keys took to move. */
+/** The minimum time that this member gets to finish its calls, even if the handoff has used up the deadline. */
 const LEAVE_MS_MIN = 50
 /** The thread closes its links within this time after its deadline. */
 const CLOSE_MS_MAX = 3_000
-/** The thread reports twice a second. It hangs if so many checks in a row find no new report. */
+/** The thread reports twice a second. It counts as hung after this many consecutive checks without a report. */
 const SILENT_CHECKS_MAX = 5
 const CHECK_EVERY_MS = 1_000
 const NOTHING: Rebalanced = { partitions: 0, records: 0, bytes: 0 }
@@ -39,11 +38,12 @@ const HANGS: HealthCheck = {
   reasons: ['The thread with the keys does not answer. Restart this process if that lasts.']
 }
 
-/** The questions of the application, which the thread answers. */
+/** The requests that the application sends to the thread. */
 export type ThreadAnswers = {
   /**
-   * `application` has the addresses of its member. `sources` of this package are made again in the thread. Others cannot
-   * go there, so `named` has the addresses that the application has found.
+   * Creates the thread's member. `application` has the addresses of the application's member. The discovery `sources`
+   * of this package are recreated in the thread. Custom ones cannot be passed to a thread, so `named` has the addresses
+   * that the application has discovered.
    */
   make(init: {
     readonly settings: Omit<MeshSettings, 'log' | 'sources' | 'regions'>
@@ -104,8 +104,8 @@ export class ThreadedMember extends LocalMember {
   }
 
   /**
-   * Checks are counted instead of time, because a blocked application reads no reports. The failure detector cannot
-   * decide this: a busy application may have no link to its thread for long.
+   * Counts checks instead of elapsed time, because a blocked application reads no reports. The failure detector cannot
+   * be used for this, because a busy application may have no link to its thread for a long time.
    */
   #checkLater(): void {
     this.modules.clock.after(CHECK_EVERY_MS, () => {
@@ -145,7 +145,7 @@ export class ThreadedMember extends LocalMember {
     await Promise.all([super.ready(options), unlessAborted(signal, keysReady)])
   }
 
-  /** A leave stops the thread before this member, and that is no crash. */
+  /** A leave stops the thread before this member, so a failure during a leave is not reported as a crash. */
   #threadReady(options: ReadyOptions): Promise<void> {
     return this.#thread.ask('ready', options).catch((error: unknown) => {
       throw this.#isLeaving ? this.modules.topology.leftError() : error
@@ -153,8 +153,8 @@ export class ThreadedMember extends LocalMember {
   }
 
   /**
-   * The thread leaves first, and this member still serves its callers through the others. If there are none, its last
-   * calls need the thread.
+   * The thread leaves first, while this member keeps serving its callers through the other data members. If there are
+   * none, the order is reversed, because the last calls need the thread.
    */
   override async leaveWithin({ deadlineMs, extraMs }: LeaveTime): Promise<LeaveResult> {
     const { clock, topology } = this.modules
@@ -190,7 +190,7 @@ export class ThreadedMember extends LocalMember {
       return undefined
     })
     const untilMs = clock.monotonic() + time.deadlineMs + CLOSE_MS_MAX
-    // The deadline moves while the thread reports, because it still hands its records over.
+    // The deadline is extended while the thread keeps reporting, because it is still handing off its records.
     const hangs = (): boolean => clock.monotonic() >= untilMs && this.#silentChecks >= SILENT_CHECKS_MAX
     let isOver = false
     const tooLate = waitUntil(clock, untilMs + time.extraMs, () => isOver || hangs()).then(() => undefined)

@@ -89,7 +89,7 @@ export class Backlog {
 
 /** The place of one member in the backlog. */
 export class Cursor {
-  /** Undefined until the member has told its topics. Meanwhile all messages are kept for it. */
+  /** Undefined until the member has announced its topics. Meanwhile all messages are kept for it. */
   topics: Pick<ReadonlySet<string>, 'has'> | undefined
   readonly #backlog: Backlog
   readonly #missed = new Set<string>()
@@ -152,7 +152,7 @@ export class Cursor {
     return taken
   }
 
-  /** The same, but a message that is larger than a batch is taken alone. */
+  /** Like `takeWhole`, but a message that is larger than a batch is taken alone. */
   takeAtLeastOne(): Published[] {
     const taken = this.takeWhole()
     const next = this.#peek()

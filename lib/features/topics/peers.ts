@@ -1,6 +1,5 @@
 /**
- * The other processes, as topics see them: a sender and a receiver for each. Both outlive a link, so a link that comes
- * back soon loses nothing and repeats nothing.
+ * Keeps a sender and a receiver for each peer. Both outlive a link, so a quick reconnect loses and duplicates nothing.
  */
 import { LRUCache } from 'lru-cache'
 import type { Cancel } from '../../base/ports/runtime.ts'
@@ -11,7 +10,7 @@ import type { Backlog } from './backlog.ts'
 import { Receiver } from './receiver.ts'
 import { Sender, type SenderDeps } from './sender.ts'
 
-/** A peer without a link is given up after this time, even if other members still hear it. */
+/** A peer without a link is given up after this time, even if other members can still reach it. */
 const UNLINKED_MS_MAX = 5_000
 /** Peers that were given up are remembered, because they may only be frozen or cut off. */
 const GIVEN_UP_MAX = 1_024

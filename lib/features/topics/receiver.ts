@@ -25,7 +25,7 @@ export class Receiver {
     this.#events = events
   }
 
-  /** Returns false if there is no memory for the batch now. The publisher repeats it then. */
+  /** Returns false if there is no memory for the batch now. The publisher then retries. */
   receive({ number, missed, parts }: MessageOf<'publish'>): boolean {
     if (number === this.#lastNumber) return true
     // A new message begins, so the publisher has dropped the rest of an incomplete one.

@@ -1,12 +1,12 @@
 /**
- * Sends the backlog to one other process, in numbered batches. A batch leaves when the one before is confirmed. That
- * keeps the order, adapts to the pace of the receiver, and makes batches larger under load.
+ * Sends the backlog to one peer in numbered batches, stop-and-wait: a batch is sent once the previous one is confirmed.
+ * That keeps the order, adapts to the pace of the receiver, and makes batches larger under load.
  *
  *   linked ─ link lost ─▶ keeps its place ─ the peer has departed, or 5 s have passed ─▶ given up
- *     ▲                        │ repeats the unconfirmed batch                              │ skips a number
+ *     ▲                        │ resends the unconfirmed batch                              │ skips a number
  *     └──────── link up ───────┴────────────────────────────────────────────────────────────┘
  *
- * A skipped number tells the receiver that it may have missed messages of any topic.
+ * A skipped number signals to the receiver that it may have missed messages of any topic.
  */
 import type { Cancel } from '../../base/ports/runtime.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
@@ -17,7 +17,7 @@ import type { Part } from '../../cluster/rpc/topic-messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import { type Backlog, type Cursor, wholePart } from './backlog.ts'
 
-/** The pause before a batch is repeated that either side had no capacity for. */
+/** The backoff before a batch is retried, for example because either side had no capacity for it. */
 const RETRY_MS = 20
 /** The last batch must fit into the data lane. */
 const LAST_BATCH_BYTES_MAX = 48 * 1024
@@ -36,9 +36,9 @@ export class Sender {
   #completeUntil: number
   #lastNumber = 0
   #unconfirmed: { readonly batch: Batch; readonly position: number } | undefined
-  /** A call is open, or the pause before its repetition is not over. */
+  /** A batch is in flight, or is waiting for its retry. */
   #isCalling = false
-  /** This member listens to a new topic. The reply to an empty batch shows that the peer knows. */
+  /** An empty batch must be sent. Its reply proves that the peer has received this member's latest list of topics. */
   #needsReply = false
   #cancelRetry: Cancel = () => {}
 
@@ -68,7 +68,8 @@ export class Sender {
     this.#completeUntil = lacksAny ? -1 : this.#backlog.end
     this.#backlog.close(this.#cursor)
     this.#cancelRetry()
-    this.#cursor = this.#unconfirmed = undefined
+    this.#cursor = undefined
+    this.#unconfirmed = undefined
     this.#isCalling = false
   }
 
@@ -83,13 +84,13 @@ export class Sender {
     return this.#cursor?.topics?.has(topic) === true
   }
 
-  /** Tells the peer the topics of this member. With `isAwaited`, `watch` waits until the peer knows them. */
+  /** Sends this member's topics to the peer. With `isAwaited`, `watch` waits until the peer has received them. */
   announce(topics: readonly string[], isAwaited: boolean): void {
     this.#deps.outbox.post(this.#peer, 0, { type: 'listening', topics })
     this.#needsReply ||= isAwaited
   }
 
-  /** Returns a function that tells whether the peer has confirmed all that waits for it now, or was given up. */
+  /** Returns a predicate: whether the peer has confirmed everything that is pending now, or was given up. */
   watch(): () => boolean {
     const position = this.#backlog.end
     const number = this.#lastNumber + (this.#needsReply ? 1 : 0)
@@ -115,7 +116,10 @@ export class Sender {
     this.#call(this.#unconfirmed.batch)
   }
 
-  /** This member stops, and cannot wait for replies. One more batch has what fits, and names the topics of the rest. */
+  /**
+   * Sends a final batch at shutdown, without waiting for replies. It holds the messages that fit, and reports the
+   * topics of the others as missed.
+   */
   sendLast(): void {
     const cursor = this.#cursor
     if (cursor?.topics !== undefined && cursor.hasPending) {

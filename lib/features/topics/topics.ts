@@ -1,6 +1,6 @@
 /**
- * Publish and subscribe. A listener gets the messages of each publisher in order and at most once, and is told when it
- * may have missed some (topics.md U1 to U3).
+ * Publish and subscribe. A listener receives the messages of each publisher in order and at most once, and is notified
+ * when it may have missed some (topics.md U1 to U3).
  *
  *   publish ─▶ backlog ─┬▶ a sender for each peer ─▶ link ─▶ its receiver ─▶ listeners in that member
  *                       └▶ listeners in this member
@@ -55,12 +55,15 @@ export class Topics {
   }
 
   publish(topic: string, message: Uint8Array): void {
-    if (this.#isStopped) return void this.#deps.stats.topicMessagesDroppedTotal++
+    if (this.#isStopped) {
+      this.#deps.stats.topicMessagesDroppedTotal++
+      return
+    }
     this.#backlog.add(topic, message)
     this.#sendSoon()
   }
 
-  /** Returns a function that tells whether all members have the messages and know the subscriptions of now. */
+  /** Returns a predicate: whether all members have received the messages and subscriptions made up to now. */
   watch(): () => boolean {
     const { end } = this.#backlog
     const peers = Array.from(this.#peers.senders(), sender => sender.watch())

@@ -79,7 +79,7 @@ class Stream {
     return bytes
   }
 
-  /** The change that appends `added`, and then makes `removals`, which free so many bytes. */
+  /** The change that appends `added`, and then applies `removals`. */
   changed(removals: readonly Edit[], freedBytes: number, added?: Uint8Array) {
     const trailer: StreamTrailer = {
       lastStreamId: textOfId(added === undefined ? this.lastId : idOf(added)),
@@ -185,14 +185,16 @@ function evictedBy(added: Uint8Array, stream: Stream, cap: Cap, spaceBytes: numb
 /**
  * Parses `*`, `5-*` or an id, and returns a function from the last id of the stream to the new one.
  *
- * `*` goes by the mesh clock. A backup that takes over may lack the last entries, and its wall clock may be behind. An id
- * by that clock would lie below those that readers have seen, so they would skip the new entries.
+ * `*` goes by the mesh clock. A backup that takes over may lack the last entries, and its wall clock may be behind. An
+ * id by that clock would lie below those that readers have seen, so they would skip the new entries.
  */
 function idMakerOf(text: string, meshNow: number): (last: StreamId) => StreamId {
   const isSequenceFree = /^\d+-\*$/.test(text)
   const lowest =
     text === '*' ? idFrom(BigInt(Math.floor(meshNow)), 0n) : parseId(isSequenceFree ? text.slice(0, -2) : text)
-  const highest = text === '*' ? ID_MAX : isSequenceFree ? lowest | SEQUENCE_MAX : lowest
+  let highest = lowest
+  if (text === '*') highest = ID_MAX
+  else if (isSequenceFree) highest = lowest | SEQUENCE_MAX
   return last => {
     if (last === ID_MAX)
       throw new Refusal('ERR The stream has exhausted the last possible ID, unable to add more items')
@@ -251,7 +253,9 @@ export function range(isReversed: boolean): Command {
   }
 }
 
-/** `XREAD` of one stream: an id, and then `COUNT`. A reader continues at the last id that it got, so it may get fewer. */
+/**
+ * `XREAD` of one stream: an id, and then `COUNT`. A reader continues at the last id that it got, so it may get fewer.
+ */
 export const readAfter: Command = ([id, ...options], held) => {
   const count = Math.max(0, countIn(options) ?? 0) || Number.POSITIVE_INFINITY
   const stream = new Stream(held)
@@ -268,7 +272,7 @@ function countIn(options: CommandArguments): number | undefined {
   return count
 }
 
-/** So many entries as ids with their fields, or fewer if they are too many for one reply. */
+/** The requested number of entries, as ids with their fields. It returns fewer if they would not fit into one reply. */
 function repliesFrom(stream: Stream, first: number, step: 1 | -1, count: number): CommandReply[] {
   const replies: CommandReply[] = []
   for (let parts = 0; replies.length < count && parts < REPLY_PARTS_MAX; ) {
