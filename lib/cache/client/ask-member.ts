@@ -1,13 +1,13 @@
 /**
- * Asks one member for something that may be asked again: a page of keys, why a key is as it is, a clear, a wait for
- * backups.
+ * Sends an idempotent request to one member, and retries it until its deadline. It is used for a page of keys,
+ * `explain`, a clear and `waitForBackups`.
  *
- *   the member is linked ─▶ ask ─┬─ a reply                                           ─▶ done
- *     ▲                          ├─ not the primary: make both views equal            ─▶ again
- *     │                          ├─ overloaded: wait a moment                         ─▶ again
- *     └─ wait for link or view ◀─┴─ the link is lost
+ *   the member is linked ─▶ send ─┬─ a reply                         ─▶ done
+ *     ▲                           ├─ not the primary: sync the views ─▶ retry
+ *     │                           ├─ overloaded: pause               ─▶ retry
+ *     └─ wait for link or view ◀──┴─ the link is lost
  *
- * Writes take another way, because they must not be made twice (`write.ts`).
+ * Writes have their own retry loop, because they must not be applied twice (`write.ts`).
  */
 import { pause, within } from '../../base/async.ts'
 import type { MeshError } from '../../base/errors.ts'
@@ -18,15 +18,18 @@ import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts
 import type { Context } from '../../cluster/topology/context.ts'
 import { noPrimary, notInTime, OVERLOADED_PAUSE_MS, overloaded } from './call-errors.ts'
 
-/** The pause after a repeated refusal doubles, so that waiting calls do not flood the member. */
+/** Backoff after repeated refusals. It doubles each time, so that retries do not flood the member. */
 const REFUSED_PAUSE_MS_MIN = 25
 const REFUSED_PAUSE_MS_MAX = 400
 
 export type AskDeps = Pick<Context, 'clock' | 'client' | 'server' | 'topology'>
 
-interface AskTerms<Target> {
+interface RequestTerms<Target> {
   readonly cache: Pick<CacheDefinition, 'name'>
-  /** The member that can answer now. Undefined: none yet. Null: it has departed, and no other member can. */
+  /**
+   * The member to send the next attempt to. Undefined if there is none yet. Null if it has departed, and no other
+   * member can answer in its place.
+   */
   readonly target: () => Target
   readonly timeoutMs: number
   readonly requestTo: (member: PeerId, leftMs: number) => Request
@@ -40,7 +43,7 @@ interface MemberReply {
 /** The result is null if the member has departed. */
 export async function askMember<Target extends PeerId | undefined | null>(
   deps: AskDeps,
-  { cache, target, timeoutMs, requestTo }: AskTerms<Target>
+  { cache, target, timeoutMs, requestTo }: RequestTerms<Target>
 ): Promise<MemberReply | Extract<Target, null>> {
   const { clock, topology } = deps
   const endMs = clock.monotonic() + timeoutMs
@@ -56,21 +59,26 @@ export async function askMember<Target extends PeerId | undefined | null>(
       await topology.nextChange(leftMs)
       continue
     }
-    const reply = await replyOf(deps, member, requestTo(member, leftMs), leftMs)
+    const reply = await sendOnce(deps, member, requestTo(member, leftMs), leftMs)
     if (reply.type === 'overloaded') {
       error = overloaded(cache, member)
       await pause(clock, Math.min(OVERLOADED_PAUSE_MS, leftMs))
     } else if (reply instanceof CallFailed) {
-      // The member may have done it. Without a link, it has the rest of the time to come back.
+      // The member may have executed the request. If its link is down, the loop waits for it until the deadline.
       error = notInTime(topology, cache, member)
-    } else if (reply.type === 'notPrimary') await afterRefusal(deps, member, ++refusals, endMs)
-    else return { member, reply }
+    } else if (reply.type === 'notPrimary') {
+      refusals++
+      await afterRefusal(deps, member, refusals, endMs)
+    } else {
+      return { member, reply }
+    }
   }
 }
 
 /**
- * Resolves when a call may be sent again. A member refuses it if the views differ, and a view sync usually mends that.
- * But the member may need a while to believe a death (membership.md M5). So only the deadline of the call ends its tries.
+ * Resolves when a refused call may be retried (requests.md Q3). A member refuses a call if its view differs from the
+ * caller's, which a view sync usually fixes. But it may take a while to accept that another member is dead
+ * (membership.md M5), so retries are limited only by the deadline of the call.
  */
 export async function afterRefusal(
   { clock, topology }: Pick<Context, 'clock' | 'topology'>,
@@ -83,19 +91,22 @@ export async function afterRefusal(
   const pauseMs = Math.min(REFUSED_PAUSE_MS_MIN * 2 ** (refusals - 2), REFUSED_PAUSE_MS_MAX)
   if (refusals > 1) await topology.nextChange(Math.min(pauseMs, leftMs()))
   if (member !== topology.self) await within(clock, leftMs(), topology.syncViewWith(member))
-  // A try without time for its answer would end with an unknown outcome, although nothing was done.
+  // Close to the deadline, retry only if the view or a link changes. The reply might not arrive in time, and a call
+  // that was certainly not applied would end with an unknown outcome.
   if (refusals > 1 && leftMs() < ANSWERS_WITHIN_MS) await topology.nextChange(leftMs())
 }
 
-async function replyOf(
+async function sendOnce(
   { clock, client, server, topology }: AskDeps,
   member: PeerId,
   request: Request,
   timeoutMs: number
 ): Promise<Reply | CallFailed> {
   if (member !== topology.self) return client.ask(member, request, { timeoutMs })
-  const own = new Promise<Reply>(resolve =>
-    server.serveSelf(request, reply => reply.type !== 'waiting' && resolve(reply))
-  )
+  const own = new Promise<Reply>(resolve => {
+    server.serveSelf(request, reply => {
+      if (reply.type !== 'waiting') resolve(reply)
+    })
+  })
   return (await within(clock, timeoutMs, own)) ?? new CallFailed('timeout', true)
 }

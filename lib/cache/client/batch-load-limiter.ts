@@ -1,14 +1,14 @@
 /**
- * Limits the keys that all calls of `getMany` in this process load one by one, for each cache.
+ * Limits how many single-key loads the `getMany` calls of this process have in flight. Each cache has one limiter.
  *
- * The origin takes `loadConcurrency` calls at a time, and a load that waits too long for it fails. So the other keys of a
- * `getMany` wait here.
+ * At most `loadConcurrency` calls of the origin run at a time, and a load that waits too long at the gate fails. A
+ * large `getMany` therefore holds its remaining keys back until this limiter has capacity.
  */
 import { HighChurnMap } from '../../base/high-churn-map.ts'
 
 export class BatchLoadLimiter {
   #calls = 0
-  /** The number of reads under way, by their encoded key. */
+  /** The number of reads in flight, by encoded key. */
   readonly #reads = new HighChurnMap<string, number>()
 
   async duringCall<T>(call: () => Promise<T>): Promise<T> {
@@ -21,15 +21,16 @@ export class BatchLoadLimiter {
   }
 
   /**
-   * Whether a call with `running` reads may begin one more. A key that is under way adds no load. Each call also has its
-   * share of the limit, so that a small call does not wait for a large one.
+   * Whether a call with `running` reads in flight may start another. A key that is already being read causes no extra
+   * load, so it always may. Each call is also guaranteed an equal share of the limit, so that a small call does not
+   * wait behind a large one.
    */
   hasCapacity(key: string, running: number, loadConcurrency: number): boolean {
     if (this.#reads.size < loadConcurrency || this.#reads.get(key) !== undefined) return true
     return running + 1 <= loadConcurrency / this.#calls
   }
 
-  /** Whether a call without running reads may begin `count` of them at once. */
+  /** Whether a call with no reads in flight may start `count` of them at once. */
   hasCapacityForAll(count: number, loadConcurrency: number): boolean {
     return this.#reads.size + count <= loadConcurrency || count <= loadConcurrency / this.#calls
   }

@@ -1,16 +1,16 @@
 /**
- * Reads many keys with one request to each primary, all at the same time.
+ * Reads many keys at once, with one `readMany` request to each primary, in parallel.
  *
- * These requests return stored values only. A key gets a single read if it has to be loaded, has moved, or has a large
- * value. The same holds if its primary cannot be reached. So all promises of a single read hold for many keys too, and
- * each load is shared with other callers. An overloaded member is asked for the remaining keys after a pause. It gets
- * no single reads, because a thousand of them would not help it. A call with a loader turns to them when its time is
- * over (requests.md Q4).
+ * A batch request returns only stored values. A key falls back to a single read if it has to be loaded, has moved or
+ * has a large value, or if its primary is unreachable or silent. Single reads fail over to the backups and share their
+ * loads with other callers, so `getMany` has the same guarantees as `get`.
  *
- * If a call with a loader lacks only a few keys, it skips these requests. A missing key then takes one round trip
+ * If a primary is overloaded, the batch request for the remaining keys is retried after a pause, because a thousand
+ * single reads would only add to its load. Only a call with a loader falls back to them, once the batch request has run
+ * out of time (requests.md Q4).
+ *
+ * If a call with a loader lacks only a few keys, it skips the batch requests. A missing key then takes one round trip
  * instead of two.
- *
- * If a primary is silent, its keys get single reads too, which ask the backups and load in time.
  */
 
 import { pause, unlessAborted } from '../../base/async.ts'
@@ -41,16 +41,19 @@ import {
 } from './read-coalescer.ts'
 import type { MonotonicReads, ReadOptions, ReadRequest, Stored } from './read-request.ts'
 
-/** Single reads under way at the same time. A member accepts many more, so there is capacity for other callers. */
+/**
+ * Maximum number of single reads that one call has in flight. A member accepts many more, which leaves capacity for
+ * other callers.
+ */
 const SINGLE_READS_MAX = 4_096
-/** The same for large values, if the caller has limited the bytes of all values. */
+/** The same limit for large values, if the call has a `maxBytes`. */
 const LARGE_READS_MAX = 4
 /**
- * Up to this many single reads cost about as much as one request to each primary. Any of them may return a large value,
- * so the same limit applies.
+ * Maximum number of keys for which a call skips the batch requests: that many single reads cost about as much as one
+ * request to each primary. Any of them may return a large value, so the limit for large values applies.
  */
 const FEW_KEYS_MAX = LARGE_READS_MAX
-/** An item of a few bytes may become an object of some hundred. */
+/** Charged for each item of a list, set or map, because a few encoded bytes can decode to a much larger object. */
 const ITEM_BYTES = 32
 
 export interface BatchReaderDeps extends Pick<Context, 'clock' | 'client' | 'topology' | 'timeoutMs'> {
@@ -62,8 +65,8 @@ export interface BatchReaderDeps extends Pick<Context, 'clock' | 'client' | 'top
 }
 
 /**
- * The bytes that all values of a call may have together. A value that exceeds the budget is dropped, and the call
- * fails.
+ * Enforces `maxBytes`, the limit on the total size of the values of one call. A value that exceeds it is dropped, and
+ * the call fails.
  */
 export class ValueBudget {
   readonly #bytesMax: number
@@ -105,7 +108,7 @@ export class ValueBudget {
 /** The result for one key. Undefined if it has no value. */
 export type KeyResult = { readonly value: unknown } | { readonly error: unknown } | undefined
 
-/** Throws the error of the key. */
+/** Returns the value of a key, or throws its error. */
 export function valueIn(found: KeyResult): unknown {
   if (found !== undefined && 'error' in found) throw found.error
   return found?.value
@@ -114,19 +117,19 @@ export function valueIn(found: KeyResult): unknown {
 /** `absent`: the primary has no value. `alone` and `large`: the key needs a single read. */
 type KeyState = KeyResult | 'absent' | 'alone' | 'large'
 
-/** With `needsBytes: false`, the value of a key is whether it has one. */
+/** With `needsBytes: false`, the result for each key is a boolean: whether it has a value. */
 export interface ManyRequest extends ReadOptions, WaitLimits {
   readonly definition: CacheDefinition
   readonly keys: readonly Key[]
   readonly encodedKeys: readonly string[]
   readonly from: From
   readonly nearFirstReader: NearFirstReader
-  /** False if the call only uses near entries, and makes none. */
+  /** False if the call reads existing near copies, but creates none. */
   readonly keepsNear: boolean
   readonly budget: ValueBudget
 }
 
-/** The index of a key in its call, and its partition. So the key is hashed only once. */
+/** The index of a key in its call, with its partition, so that the key is hashed only once. */
 interface PlacedKey {
   readonly index: number
   readonly partition: number
@@ -134,27 +137,27 @@ interface PlacedKey {
 
 type KeysByPrimary = Map<PeerId, PlacedKey[]>
 
-/** The keys of a call that one request asks for. */
-interface Asked {
+/** The keys of one batch request, and how far its reply has got. */
+interface BatchProgress {
   readonly primary: PeerId
   readonly keys: readonly PlacedKey[]
   readonly beganMs: number
-  /** The number of keys that have their answer. */
+  /** The number of keys answered so far. The reply may arrive in several parts. */
   answered: number
 }
 
 export class BatchReader {
   readonly #deps: BatchReaderDeps
   /** By the namespace of a declared cache. */
-  readonly #loadShares = new Map<string, BatchLoadLimiter>()
+  readonly #loadLimiters = new Map<string, BatchLoadLimiter>()
 
   constructor(deps: BatchReaderDeps) {
     this.#deps = deps
   }
 
   /**
-   * Returns the results in the order of the keys. It fails with the reason of the signal, or if the values exceed the
-   * budget. If all values are in this process, it needs no promise.
+   * Returns the results in the order of the keys, synchronously if all values are in this process. Fails if the signal
+   * is aborted, or if the values exceed the budget.
    */
   read(request: ManyRequest): KeyResult[] | Promise<KeyResult[]> {
     request.signal?.throwIfAborted()
@@ -164,16 +167,17 @@ export class BatchReader {
       request.budget.check(request.definition.name)
       return found as KeyResult[]
     }
-    const shares = this.#sharesOf(request)
-    const read = () => this.#readRest(request, found, remote, shares)
-    return this.#deps.callTracker.track(shares === undefined ? read() : shares.duringCall(read))
+    const limiter = this.#limiterOf(request)
+    const read = () => this.#readRest(request, found, remote, limiter)
+    return this.#deps.callTracker.track(limiter === undefined ? read() : limiter.duringCall(read))
   }
 
   /** Undefined if the call loads no keys one by one. */
-  #sharesOf({ loader, definition }: ManyRequest): BatchLoadLimiter | undefined {
+  #limiterOf({ loader, definition }: ManyRequest): BatchLoadLimiter | undefined {
     if (loader === undefined || loader.loadMany !== undefined) return undefined
-    if (!this.#loadShares.has(definition.namespace)) this.#loadShares.set(definition.namespace, new BatchLoadLimiter())
-    return this.#loadShares.get(definition.namespace)
+    if (!this.#loadLimiters.has(definition.namespace))
+      this.#loadLimiters.set(definition.namespace, new BatchLoadLimiter())
+    return this.#loadLimiters.get(definition.namespace)
   }
 
   async #readRest(
@@ -184,15 +188,15 @@ export class BatchReader {
   ): Promise<KeyResult[]> {
     const { definition, encodedKeys, budget, signal } = request
     if (!prefersSingleReads(request, found, limiter))
-      await unlessAborted(signal, () => Promise.all(this.#askPrimaries(request, found, remote)))
+      await unlessAborted(signal, () => Promise.all(this.#requestFromPrimaries(request, found, remote)))
     const hasCapacity = (index: number, running: number): boolean =>
       running < (found[index] === 'large' ? budget.largeReadsMax : SINGLE_READS_MAX) &&
       (limiter?.hasCapacity(encodedKeys[index] as string, running, definition.loadConcurrency) ?? true)
-    const readAlone = async (index: number): Promise<void> => {
+    const readSingle = async (index: number): Promise<void> => {
       budget.check(definition.name)
       limiter?.count(encodedKeys[index] as string, 1)
       try {
-        found[index] = await this.#readAlone(request, index, undecodableIn(found[index]))
+        found[index] = await this.#readSingle(request, index, undecodableIn(found[index]))
       } finally {
         limiter?.count(encodedKeys[index] as string, -1)
       }
@@ -200,8 +204,8 @@ export class BatchReader {
     const loads = request.loader !== undefined
     const inState = (wanted: KeyState) => indexesOf(found, state => state === wanted)
     // Stale and large values must not wait for loads.
-    await readEach(inState('large').concat(inState('alone'), loads ? inState('absent') : []), hasCapacity, readAlone)
-    if (loads) await readEach(indexesOf(found, undecodableIn), hasCapacity, readAlone)
+    await readEach(inState('large').concat(inState('alone'), loads ? inState('absent') : []), hasCapacity, readSingle)
+    if (loads) await readEach(indexesOf(found, undecodableIn), hasCapacity, readSingle)
     signal?.throwIfAborted()
     budget.check(definition.name)
     return found.map(state => {
@@ -211,20 +215,20 @@ export class BatchReader {
     })
   }
 
-  async #readAlone(request: ManyRequest, index: number, undecodable: Undecodable | undefined): Promise<KeyState> {
+  async #readSingle(request: ManyRequest, index: number, undecodable: Undecodable | undefined): Promise<KeyState> {
     const { from, timeoutMs, beganMs } = request
     const single = singleRead(request, index)
     if (timeoutMs !== undefined && this.#deps.clock.monotonic() >= beganMs + timeoutMs)
       return { error: timedOut(single, timeoutMs) }
     const { readCoalescer } = this.#deps
-    const ask = () =>
+    const readFromMesh = () =>
       request.keepsNear ? request.nearFirstReader.read(single, request, from) : readCoalescer.read(single, request)
-    const read = undecodable ? readCoalescer.loadInstead(undecodable, single, request) : ask()
+    const read = undecodable ? readCoalescer.loadInstead(undecodable, single, request) : readFromMesh()
     const result = await read.catch((error: unknown) => ({ error }))
-    return result === undefined || 'error' in result ? result : taken(request, index, result)
+    return result === undefined || 'error' in result ? result : decodeResult(request, index, result)
   }
 
-  /** Notes the values that are in this process, and returns the keys that other members have to be asked for. */
+  /** Fills in the values that are in this process, and returns the keys of other primaries, grouped by primary. */
   #readInProcess(request: ManyRequest, found: KeyState[]): KeysByPrimary {
     const { definition, encodedKeys, nearFirstReader } = request
     const { topology } = this.#deps
@@ -232,7 +236,7 @@ export class BatchReader {
     for (const [index, encodedKey] of encodedKeys.entries()) {
       const near = nearFirstReader.nearEntry(definition, encodedKey, request.from)
       if (near !== undefined) {
-        found[index] = taken(request, index, near)
+        found[index] = decodeResult(request, index, near)
         continue
       }
       const partition = topology.partitionOf(definition.namespace, encodedKey)
@@ -248,11 +252,11 @@ export class BatchReader {
     const { definition, encodedKeys, nearFirstReader } = request
     const encodedKey = encodedKeys[index] as string
     const found = (request.keepsNear ? nearFirstReader : readCoalescer).readHere(definition, encodedKey)
-    if (found !== undefined) return taken(request, index, found)
+    if (found !== undefined) return decodeResult(request, index, found)
     return topology.isCertain() && primary.isAbsent(definition.namespace, encodedKey) ? 'absent' : 'alone'
   }
 
-  #askPrimaries(request: ManyRequest, found: KeyState[], remote: KeysByPrimary): Promise<void>[] {
+  #requestFromPrimaries(request: ManyRequest, found: KeyState[], remote: KeysByPrimary): Promise<void>[] {
     const { clock, topology } = this.#deps
     const { timeoutMs = Number.POSITIVE_INFINITY } = request
     const untilMs = clock.monotonic() + Math.min(timeoutMs, this.#deps.timeoutMs * TIMEOUT_FACTOR)
@@ -260,12 +264,12 @@ export class BatchReader {
     for (const [primary, placed] of remote) {
       if (!(needsPrimary(request) ? topology.isReachable(primary) : topology.isHealthy(primary))) continue
       for (let from = 0; from < placed.length; from += KEYS_MAX)
-        calls.push(this.#ask(primary, placed.slice(from, from + KEYS_MAX), request, found, untilMs))
+        calls.push(this.#requestBatch(primary, placed.slice(from, from + KEYS_MAX), request, found, untilMs))
     }
     return calls
   }
 
-  #ask(
+  #requestBatch(
     primary: PeerId,
     placed: readonly PlacedKey[],
     request: ManyRequest,
@@ -274,36 +278,36 @@ export class BatchReader {
   ): Promise<void> {
     const { client, clock } = this.#deps
     const isPrimaryNeeded = needsPrimary(request)
-    const asked = { primary, keys: placed, beganMs: clock.monotonic(), answered: 0 }
-    // No other member has the values, so this request gets the time of all attempts of a single read.
-    const leftMs = untilMs - asked.beganMs
+    const batch = { primary, keys: placed, beganMs: clock.monotonic(), answered: 0 }
+    // If only the primary can answer, this request gets as much time as all attempts of a single read together.
+    const leftMs = untilMs - batch.beganMs
     const timeoutMs = isPrimaryNeeded ? leftMs : Math.min(this.#deps.timeoutMs, leftMs)
     const { definition, encodedKeys, budget, needsBytes = true } = request
     const { namespace, counters } = definition
-    const takePart = (part: MessageOf<'found'>): void => this.#takePart(part, asked, request, found)
+    const receivePart = (part: MessageOf<'found'>): void => this.#receivePart(part, batch, request, found)
     const keys = placed.map(({ index }) => encodedKeys[index] as string)
-    const keepsCopy = request.keepsNear && request.nearFirstReader.asking(definition, keys, request.from)
-    const askForRest = () => this.#ask(primary, placed.slice(asked.answered), request, found, untilMs)
+    const keepsCopy = request.keepsNear && request.nearFirstReader.beforeRequest(definition, keys, request.from)
+    const requestRest = () => this.#requestBatch(primary, placed.slice(batch.answered), request, found, untilMs)
     return new Promise(resolve => {
       const onSlow = (why: Slowness): void => {
         if (why === 'slow' || isPrimaryNeeded) return
         client.cancel(call)
         resolve()
       }
-      const terms = { timeoutMs, untilMs, onPart: takePart, onSlow }
+      const terms = { timeoutMs, untilMs, onPart: receivePart, onSlow }
       const call = client.begin(primary, { type: 'readMany', namespace, keys, keepsCopy, needsBytes }, terms, reply => {
         if (request.signal?.aborted === true) return resolve()
-        // The next request needs time for its answer too.
+        // A retry needs time for its reply as well as for the pause.
         const hasTime = untilMs - clock.monotonic() > 2 * OVERLOADED_PAUSE_MS
-        if (reply.type === 'overloaded' && hasTime) return resolve(pause(clock, OVERLOADED_PAUSE_MS).then(askForRest))
+        if (reply.type === 'overloaded' && hasTime) return resolve(pause(clock, OVERLOADED_PAUSE_MS).then(requestRest))
         if (reply.type === 'found') {
-          takePart(reply)
-          // Keys without an answer get single reads if the time is over.
-          const hasRest = asked.answered > 0 && asked.answered < placed.length
-          if (hasRest && hasTime && !budget.isOver) return resolve(askForRest())
+          receivePart(reply)
+          // The reply may cover only the first keys. The rest is requested again, or read singly if time has run out.
+          const hasRest = batch.answered > 0 && batch.answered < placed.length
+          if (hasRest && hasTime && !budget.isOver) return resolve(requestRest())
         } else if (request.loader === undefined) {
           const error = errorOf(this.#deps.topology, definition, reply, primary, isPrimaryNeeded)
-          const failed = error === undefined ? [] : placed.slice(asked.answered)
+          const failed = error === undefined ? [] : placed.slice(batch.answered)
           for (const { index } of failed) found[index] = { error }
           counters.reads.failed += failed.length
         }
@@ -312,11 +316,13 @@ export class BatchReader {
     })
   }
 
-  #takePart(part: MessageOf<'found'>, asked: Asked, request: ManyRequest, found: KeyState[]): void {
+  #receivePart(part: MessageOf<'found'>, batch: BatchProgress, request: ManyRequest, found: KeyState[]): void {
     const { monotonicReads, near } = this.#deps
     const { namespace, backups, counters } = request.definition
-    for (let place = 0, begin = 0, nearPlace = 0; place < part.states.length; place++) {
-      const key = asked.keys[asked.answered++]
+    let begin = 0
+    let nearPlace = 0
+    for (let place = 0; place < part.states.length; place++) {
+      const key = batch.keys[batch.answered++]
       if (key === undefined) return
       const { index, partition } = key
       const state = part.states[place]
@@ -333,17 +339,17 @@ export class BatchReader {
       if (terms?.place === place) {
         nearPlace++
         const { expiresAtMs, tags, readLease } = terms
-        const read = { primary: asked.primary, readLease, beganMs: asked.beganMs }
+        const read = { primary: batch.primary, readLease, beganMs: batch.beganMs }
         near.granted(read, { namespace, key: encodedKey, partition }, { bytes, negative, stamp, expiresAtMs, tags })
       }
-      found[index] = taken(request, index, { bytes, negative })
+      found[index] = decodeResult(request, index, { bytes, negative })
     }
   }
 }
 
 /**
- * Whether to skip the requests for stored values. All single reads must be able to begin at once. Otherwise a key that is
- * stored could wait for the load of another one.
+ * Whether to skip the batch requests. This requires that all single reads can start at once. Otherwise a stored key
+ * could wait for the load of another one.
  */
 function prefersSingleReads(
   { loader, definition }: ManyRequest,
@@ -368,10 +374,10 @@ function needsPrimary({ definition, loader }: ManyRequest): boolean {
 }
 
 /**
- * Decodes a value at once, because its bytes lie in a frame or in the store. A value that exceeds the budget is
- * dropped. The call fails later, when its requests have completed.
+ * Decodes a value immediately, because its bytes are only a view into a frame or the store. A value that exceeds the
+ * budget is dropped, and the call fails once its requests have completed.
  */
-function taken(
+function decodeResult(
   { definition, keys, needsBytes, budget }: ManyRequest,
   index: number,
   stored: Stored | NearEntry
@@ -398,7 +404,10 @@ function undecodableIn(state: KeyState): Undecodable | undefined {
   return error instanceof Undecodable ? error : undefined
 }
 
-/** Undefined if the keys may get single reads. An overloaded member must not get one request for each key instead. */
+/**
+ * The error for the keys of a failed batch request. Undefined if they may fall back to single reads, which an
+ * overloaded member must be spared.
+ */
 function errorOf(
   names: Names,
   definition: CacheDefinition,
@@ -411,7 +420,7 @@ function errorOf(
   return end.type === 'timeout' && isPrimaryNeeded ? notInTime(names, definition, primary) : undefined
 }
 
-/** Reads the keys in their order. At least one read is always under way. */
+/** Starts the reads in order, as capacity allows. At least one is always in flight. */
 function readEach(
   indexes: readonly number[],
   hasCapacity: (index: number, running: number) => boolean,

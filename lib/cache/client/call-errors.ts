@@ -1,13 +1,13 @@
 /**
- * Errors for callers whose request to another member has failed. Each message says what has happened, as far as this
- * member knows, and what to do. Text from other members is quoted, because errors end up in logs.
+ * Builds the errors for requests to other members that have failed. Each message states what happened, as far as this
+ * member can determine it, and what to do. Text from other members is quoted, because errors end up in logs.
  */
 import { BackupsError, isMeshError, MeshError } from '../../base/errors.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { Change, ChangeAnswer, MessageOf, Reply } from '../../cluster/rpc/messages.ts'
 import type { Topology } from '../../cluster/topology/topology.ts'
 
-/** The text of an error has the name of a member, and its fields have the id. */
+/** Resolves the ids of members. The message of an error shows the name of a member, and its fields carry the id. */
 export type Names = Pick<Topology, 'nameOf'>
 
 /** The cache or counter of the call. */
@@ -15,9 +15,9 @@ interface About {
   readonly name: string
 }
 
-const WORDS: Partial<Record<Change['type'], string>> = { remove: 'delete', compareAndSet: 'change' }
+const CHANGE_NAMES: Partial<Record<Change['type'], string>> = { remove: 'delete', compareAndSet: 'change' }
 
-const NO_ANSWER: ReadonlySet<string> = new Set([
+const NO_ANSWER_CODES: ReadonlySet<string> = new Set([
   'ERR_MESH_UNAVAILABLE',
   'ERR_MESH_TIMEOUT',
   'ERR_MESH_OVERLOADED',
@@ -28,9 +28,12 @@ export function listOf(names: Names, members: readonly PeerId[]): string {
   return members.map(id => names.nameOf(id)).join(', ')
 }
 
-/** True if no member could be asked, or none answered. An error of the loader is an answer. */
+/**
+ * True if the mesh gave no answer: it was unreachable, late or overloaded, or this member has left. An error of the
+ * loader counts as an answer.
+ */
 export function isNoAnswer(error: unknown): boolean {
-  return isMeshError(error) && NO_ANSWER.has(error.code)
+  return isMeshError(error) && NO_ANSWER_CODES.has(error.code)
 }
 
 export function notInTime(names: Names, { name }: About, member: PeerId): MeshError {
@@ -41,7 +44,9 @@ export function notInTime(names: Names, { name }: About, member: PeerId): MeshEr
   )
 }
 
-/** For a read without a loader, whose primary has not received the records of its partition in time (replication.md P3). */
+/**
+ * For a read without a loader whose primary has not received the records of its partition in time (replication.md P3).
+ */
 export function stillSyncing(names: Names, { name }: About, member: PeerId): MeshError {
   return new MeshError(
     'ERR_MESH_TIMEOUT',
@@ -66,7 +71,7 @@ export function unavailable({ name }: About): MeshError {
   )
 }
 
-/** For a call that has waited for its primary in vain. */
+/** For a call whose deadline passed while it was waiting for a primary. */
 export function noPrimary(topology: Pick<Topology, 'dataMembers'>, about: About): MeshError {
   return topology.dataMembers().length === 0 ? noDataMember(about) : unavailable(about)
 }
@@ -89,7 +94,7 @@ function replicasLost({ name }: About, { leftMs }: MessageOf<'replicasLost'>): M
   )
 }
 
-/** For a write that depends on the old value, which another region has yet to tell (regions.md R8). */
+/** For a write that depends on the old value, which another region may not have sent yet (regions.md R8). */
 function regionNotSynced({ name }: About, { region, leftMs }: MessageOf<'regionNotSynced'>): MeshError {
   const seconds = Math.ceil(leftMs / 1_000)
   return new MeshError(
@@ -105,7 +110,9 @@ export function notMade(about: About, reply: MessageOf<'tooLarge' | 'replicasLos
   return reply.type === 'replicasLost' ? replicasLost(about, reply) : regionNotSynced(about, reply)
 }
 
-/** For a write that may have been made. `isRepeatable`: making it twice has the same effect as once. */
+/**
+ * For a write that may have been applied. `isRepeatable`: applying it twice has the same effect as applying it once.
+ */
 export function outcomeUnknown(
   names: Names,
   { name }: About,
@@ -130,7 +137,7 @@ export function holderLate(names: Names, { name }: About, member: PeerId, isRepe
   )
 }
 
-/** For a write that was made, but that fewer backups have than its caller asked for. */
+/** For a write that was applied, but acknowledged by fewer backups than its caller required. */
 export function tooFewBackups(
   names: Names,
   { name }: About,
@@ -146,7 +153,7 @@ export function tooFewBackups(
       ? 'A backup without it may return the deleted value if it becomes the primary: delete again.'
       : 'A backup may be slow, or out of memory. The write stays, and is copied as soon as possible: wait with waitForBackups, read the key, or lower backupAcks.'
   return new BackupsError(
-    `The primary of the key, ${names.nameOf(member)}, has made this ${WORDS[change] ?? change} (cache '${name}'), and ${acked} of ${wanted} backups have it; ${who}. ${todo}`,
+    `The primary of the key, ${names.nameOf(member)}, has made this ${CHANGE_NAMES[change] ?? change} (cache '${name}'), and ${acked} of ${wanted} backups have it; ${who}. ${todo}`,
     { written: true, acked, wanted, missing },
     { cache: name, member, retryable: isRepeatable }
   )
@@ -171,5 +178,5 @@ export function unexpected({ name }: About, reply: Reply | ChangeAnswer): MeshEr
   )
 }
 
-/** The pause before an overloaded member is asked again. */
+/** The pause before a request to an overloaded member is retried. */
 export const OVERLOADED_PAUSE_MS = 100

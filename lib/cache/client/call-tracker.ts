@@ -1,11 +1,13 @@
 /**
- * The running calls that take several requests, such as `update` and `size`. A member that leaves finishes them first.
- * Its open requests do not show them, because there is none between two steps.
+ * Tracks calls that consist of several requests, such as `update` and `size`, so that a leaving member can finish them
+ * first. Waiting for the open requests is not enough, because such a call has none between two of its steps.
  */
 import { SequenceMap } from '../../base/sequence-map.ts'
 
 export class CallTracker {
-  /** By their numbers. A set of promises would keep their results in memory for long (`base/high-churn-map.ts`). */
+  /**
+   * Keyed by sequence number. A set of promises would keep their results alive for too long (`base/high-churn-map.ts`).
+   */
   readonly #running = new SequenceMap<true>()
   #last = 0
 
@@ -15,7 +17,7 @@ export class CallTracker {
     return call.finally(() => this.#running.delete(number))
   }
 
-  /** Returns a function that tells whether all calls that run now have completed. */
+  /** Returns a predicate that becomes true once all calls that are running now have completed. */
   watch(): () => boolean {
     const last = this.#last
     return () => (this.#running.first ?? Number.POSITIVE_INFINITY) > last

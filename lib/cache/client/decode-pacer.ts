@@ -1,10 +1,11 @@
 /**
- * Gives one large value to many callers, over several turns (requests.md Q5).
+ * Spreads the delivery of a large value to many callers over several turns of the event loop (requests.md Q5).
  *
- * The value arrives once, but each caller decodes a copy. A thousand copies in one turn would take a gigabyte, and stop
- * this process until the others declare it dead.
+ * The value arrives once, but each caller decodes its own copy. A thousand copies in one turn could take a gigabyte,
+ * and block this process until the other members declare it dead.
  *
- * Each value goes to at least one caller in each turn. With one line for all, values could arrive faster than they leave.
+ * Each value has its own queue, which serves at least one caller per turn. With a single queue, values could arrive
+ * faster than they are delivered.
  */
 import { uncompressedLength } from '../../base/codec/compression.ts'
 import type { Clock } from '../../base/ports/runtime.ts'
@@ -12,7 +13,10 @@ import type { Answer } from './read-request.ts'
 import { TurnTimer } from './turn-timer.ts'
 
 const SMALL_BYTES_MAX = 16 * 1024
-/** Peers still hear of this process in time. With much less, the callers of a busy application would pile up. */
+/**
+ * Maximum time spent on decoding in one turn. It is short enough for peers not to suspect this process. With much less,
+ * the callers of a busy application would pile up.
+ */
 const TURN_MS_MAX = 500
 
 interface Receiver {
@@ -20,7 +24,9 @@ interface Receiver {
   readonly clearLimits?: (() => void) | undefined
 }
 
-/** The deadline and the signal of a caller hold until its turn. One that has given up decodes nothing. */
+/**
+ * The timeout and the signal of a caller stay active until it is served. A caller that has given up decodes nothing.
+ */
 function serve(caller: Receiver, answer: Answer | undefined): void {
   caller.clearLimits?.()
   caller.resolve(answer)
@@ -29,8 +35,8 @@ function serve(caller: Receiver, answer: Answer | undefined): void {
 export class DecodePacer {
   waitingCallers = 0
   readonly #timer: TurnTimer
-  /** The bytes name a line, because reads that wait for one load in this process share them too. */
-  readonly #lines = new Map<Uint8Array, (() => void)[]>()
+  /** Keyed by the bytes rather than the answer, because separate reads that wait for one local load share them too. */
+  readonly #queues = new Map<Uint8Array, (() => void)[]>()
 
   constructor(clock: Clock) {
     this.#timer = new TurnTimer(clock, TURN_MS_MAX)
@@ -38,27 +44,28 @@ export class DecodePacer {
 
   give(answer: Answer | undefined, caller: Receiver): void {
     if (answer === undefined || uncompressedLength(answer.bytes) <= SMALL_BYTES_MAX) return serve(caller, answer)
-    const line = this.#lines.get(answer.bytes)
-    if (line === undefined) {
+    const queue = this.#queues.get(answer.bytes)
+    if (queue === undefined) {
       serve(caller, answer)
-      return void this.#serveOthers(answer.bytes)
+      void this.#serveOthers(answer.bytes)
+      return
     }
     this.waitingCallers++
-    line.push(() => serve(caller, answer))
+    queue.push(() => serve(caller, answer))
   }
 
   async #serveOthers(bytes: Uint8Array): Promise<void> {
-    const line: (() => void)[] = []
-    this.#lines.set(bytes, line)
-    // The caller before decodes in each of these pauses, so that its time counts.
+    const queue: (() => void)[] = []
+    this.#queues.set(bytes, queue)
+    // Each `await` lets the previous caller decode its copy, so that the timer includes that time.
     await undefined
-    while (line.length > 0) {
+    while (queue.length > 0) {
       const turnEnd = this.#timer.endIfOverdue()
       if (turnEnd !== undefined) await turnEnd
       this.waitingCallers--
-      line.shift()?.()
+      queue.shift()?.()
       await undefined
     }
-    this.#lines.delete(bytes)
+    this.#queues.delete(bytes)
   }
 }

@@ -1,6 +1,6 @@
 /**
- * Answers `explain`: why a key is as it is. The primary tells of its record, its load, its back-off, the origin gate
- * and the latest events. The answer is for people, not for programs, so its wording may change.
+ * Both sides of `explain`, which diagnoses the state of a key. The primary reports its record, running load, backoff,
+ * origin gate and latest events. The result is meant for people rather than programs, so its wording may change.
  */
 import { decodeTags, NO_TAGS } from '../../base/codec/tags.ts'
 import { defaultCodec } from '../../base/codec/values.ts'
@@ -65,10 +65,10 @@ export interface Explanation {
   readonly lastEvents: readonly { readonly at: number; readonly what: string }[]
 }
 
-/** The part that the primary tells. */
-type Known = Omit<Explanation, 'primary' | 'replicas' | 'relay'>
+/** The part of an explanation that the primary reports. */
+type PrimaryReport = Omit<Explanation, 'primary' | 'replicas' | 'relay'>
 
-const LINES_MAX = 24
+const EVENTS_MAX = 24
 
 export interface ExplainerDeps
   extends Pick<Context, 'clock' | 'meshClock' | 'client' | 'server' | 'stats' | 'topology'> {
@@ -104,8 +104,8 @@ export class Explainer {
     })
     if (reply.type !== 'explained') throw unexpected(definition, reply)
     const replicas = topology.replicasOf(partition, definition.backups)
-    const known = defaultCodec.decode(reply.known) as Known
-    // A primary without a loader never asks for a permit, so it does not hear of the circuit breaker.
+    const known = defaultCodec.decode(reply.known) as PrimaryReport
+    // A primary without a loader never requests a permit, so only this member may have seen the breaker open.
     const retryAfterMs = Math.max(known.origin.retryAfterMs, gates.state(definition.namespace).retryAfterMs)
     return { ...known, origin: { ...known.origin, retryAfterMs }, primary, replicas, relay: topology.relayOf(primary) }
   }
@@ -115,7 +115,7 @@ export class Explainer {
     const { store, meshClock, gates, loadRules, keyHistory } = this.#deps
     const found = store.record(namespace, key)
     const record = found !== undefined && found.expiresAtMs > meshClock.now() ? found : undefined
-    const known: Known = {
+    const known: PrimaryReport = {
       entry: record?.kind === 'value' ? this.#entryOf(record) : undefined,
       deletedAt: record?.kind === 'tombstone' ? this.#wallOf(stampMs(record.stamp)) : undefined,
       load: this.#load(namespace, key),
@@ -123,12 +123,12 @@ export class Explainer {
       origin: gates.state(namespace),
       mayExist: loadRules.mayExist(namespace, key),
       originWritePending: loadRules.isOriginWritePending(namespace, key),
-      lastEvents: keyHistory.of(namespace, key, LINES_MAX).map(({ atMs, what }) => ({ at: Math.round(atMs), what }))
+      lastEvents: keyHistory.of(namespace, key, EVENTS_MAX).map(({ atMs, what }) => ({ at: Math.round(atMs), what }))
     }
     return { type: 'explained', known: defaultCodec.encode(known, { cache: namespace, key }) }
   }
 
-  #entryOf(record: StoredRecord): Known['entry'] {
+  #entryOf(record: StoredRecord): PrimaryReport['entry'] {
     const { stamp, expiresAtMs: overAtMs, negative, bytes, lifetime } = record
     const expiresAtMs = freshUntil(record)
     return {
@@ -147,7 +147,7 @@ export class Explainer {
     return Math.round(this.#deps.meshClock.wallOf(meshMs))
   }
 
-  #load(namespace: string, key: string): Known['load'] {
+  #load(namespace: string, key: string): PrimaryReport['load'] {
     const { singleFlight, clock, topology } = this.#deps
     const load = singleFlight.openLoad(namespace, key)
     if (load === undefined) return undefined
@@ -155,11 +155,11 @@ export class Explainer {
     return { member: holder ?? topology.self, waiters: callers, ms: clock.monotonic() - beganMs, reason }
   }
 
-  #backOff(namespace: string, key: string): Known['backOff'] {
+  #backOff(namespace: string, key: string): PrimaryReport['backOff'] {
     const backOff = this.#deps.loadBackoffs.of(namespace, key)
     if (backOff === undefined) return undefined
     const { failures, leftMs } = backOff
-    // An error of the loader follows on further lines, for callers. One line is enough here.
+    // The further lines hold the error of the loader, for callers. The first line is enough here.
     const [why = ''] = backOffText(backOff).split('\n', 1)
     return { failures, leftMs, why }
   }

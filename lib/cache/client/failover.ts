@@ -1,17 +1,17 @@
 /**
- * Reads that a backup answers, because the primary cannot be reached, is silent, or is slow (requests.md Q2).
+ * Reads from the backups of a key when its primary is unreachable, silent or slow (requests.md Q2).
  *
- *   failover: the primary is not healthy ─▶ ask one backup after the other, the healthy ones first
- *                ├─ a value                                                                         ─▶ answer
- *                ├─ absent ─▶ the next one; the last one may load if the primary cannot be reached  ─▶ answer
- *                └─ no other member has a value, and the primary cannot be reached ─▶ what is here  ─▶ answer
- *   hedge:    the primary falls silent ─▶ ask the first healthy backup too; only a value ends the wait
+ *   failover: the primary is not healthy ─▶ try one backup after the other, the healthy ones first
+ *                ├─ a value                                                                   ─▶ answer
+ *                ├─ absent ─▶ the next one; the last may load if the primary is unreachable   ─▶ answer
+ *                └─ no backup has a value, and the primary is unreachable ─▶ the local record ─▶ answer
+ *   hedge:    the primary falls silent ─▶ also read from the first healthy backup; only a value ends the wait
  *
- * A backup may lack a write that has resolved. So a primary that is merely slow is hedged only in a cache whose writes
- * wait for their backups, and only such hedges count against the `HedgeBudget`. If this member is a backup of the key, it looks into
- * its own store, without a message.
+ * A backup may lack a write that has already resolved. A primary that is merely slow is therefore hedged only in a
+ * cache whose writes wait for their backups, and only those hedges count against the `HedgeBudget`. If this member is
+ * itself a backup of the key, it reads its own store without sending a message.
  *
- * A read that wants a value loaded anew needs the primary, and never asks backups.
+ * A read that forces a new load needs the primary, and never goes to a backup.
  */
 import type { Cancel } from '../../base/ports/runtime.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
@@ -38,16 +38,17 @@ export interface BackupClientDeps extends Pick<Context, 'client' | 'stats' | 'to
 /** `absent`: the backup has no value, or none that is new enough. Undefined: it gave no answer. */
 type BackupReply = Answer | FailedLoad | 'absent' | undefined
 
-interface AskTerms {
+interface BackupReadTerms {
   /**
-   * The primary cannot be reached. So a value that may lag behind is good enough, and without one the backup may load.
+   * Set if the primary is unreachable. A possibly outdated value is then acceptable, and a backup without a value may
+   * load the key.
    */
   readonly mayLoad: boolean
-  /** Another backup is left to be asked if this one falls silent. */
-  readonly canAskOthers: () => boolean
+  /** Whether there is another backup to try if this one falls silent. */
+  readonly hasOtherBackup: () => boolean
 }
 
-/** The backups of all keys, as readers ask them. */
+/** Sends read requests to backups, for both failover and hedging. */
 export class BackupClient {
   readonly #deps: BackupClientDeps
 
@@ -60,11 +61,11 @@ export class BackupClient {
   }
 
   /**
-   * Asks a backup in addition to the primary. `onValue` is called only if it has a value. The result cancels the
-   * request. It is undefined if nobody was asked.
+   * Reads from a backup while the request to the primary is still in flight. `onValue` is called only if the backup has
+   * a value. Returns a function that cancels the hedge, or undefined if none was sent.
    *
-   * The slow member may have been declared dead since it was asked. Then its backup is the primary, and the new backup is
-   * still empty. So all other replicas count.
+   * All other replicas are candidates, including the current primary. If the slow member has been declared dead since
+   * the request, its backup is now the primary, and the new backup is still empty.
    */
   hedge(read: OpenRead, slow: PeerId, why: Slowness, onValue: (answer: Answer) => void): Cancel | undefined {
     const { budget, client, stats, topology } = this.#deps
@@ -73,12 +74,16 @@ export class BackupClient {
     if (peer === undefined) return undefined
     if (why === 'slow' && !(hasCurrentBackups(read.request.definition) && budget.spend())) return undefined
     stats.readsHedgedTotal++
-    const terms = { mayLoad: false, canAskOthers: () => true }
-    const call = this.ask(peer, read, terms, reply => isValue(reply) && onValue(reply))
-    return () => call && client.cancel(call)
+    const terms = { mayLoad: false, hasOtherBackup: () => true }
+    const call = this.ask(peer, read, terms, reply => {
+      if (isValue(reply)) onValue(reply)
+    })
+    return () => {
+      if (call !== undefined) client.cancel(call)
+    }
   }
 
-  /** The value that this member has itself, even if it may lag behind. */
+  /** The value in this member's own store, even if it may be outdated. */
   storedHere(read: OpenRead): Answer | undefined {
     const { topology } = this.#deps
     if (!topology.isReachable(topology.self)) return undefined
@@ -86,18 +91,24 @@ export class BackupClient {
     return isValue(reply) ? reply : undefined
   }
 
-  /** Returns the call. There is none if the peer is this member, which answers at once. */
+  /**
+   * Reads from one backup, and returns the call. If the backup is this member, there is no call, and `onReply` runs
+   * synchronously.
+   */
   ask(
     peer: PeerId,
     read: OpenRead,
-    { mayLoad, canAskOthers }: AskTerms,
+    { mayLoad, hasOtherBackup }: BackupReadTerms,
     onReply: (reply: BackupReply) => void
   ): OpenCall | undefined {
     const { client, topology } = this.#deps
     const request = this.#requestOf(read, mayLoad)
-    if (peer === topology.self) return void onReply(this.#ownReply(read, request))
+    if (peer === topology.self) {
+      onReply(this.#ownReply(read, request))
+      return undefined
+    }
     const onSlow = (why: Slowness): void => {
-      if (why === 'slow' || !canAskOthers()) return
+      if (why === 'slow' || !hasOtherBackup()) return
       client.cancel(call)
       onReply(undefined)
     }
@@ -123,7 +134,8 @@ export class BackupClient {
     if (reply.type === 'absent') return 'absent'
     if (reply.type === 'loaded') return answerOf(reply, reply)
     if (reply.type !== 'hit') return undefined
-    // On the other side of a split, this member may have been the primary, and the new one has not merged its value yet.
+    // This member may hold a later version: it may have been the primary on the other side of a split, and the new
+    // primary may not have merged its value yet.
     if (this.#deps.backupReadHandler.isOutdated(request.definition.namespace, request.encodedKey, reply.stamp))
       return 'absent'
     this.#deps.monotonicReads.seen(partition, request.definition.backups, reply.stamp)
@@ -137,15 +149,15 @@ function isValue(reply: BackupReply): reply is Answer {
 
 type FailoverDeps = Pick<BackupClientDeps, 'stats' | 'topology'> & { readonly backupClient: BackupClient }
 
-/** The way of one read through the backups of its key. */
+/** The failover of one read: tries the backups of its key in turn. */
 export class Failover {
   readonly #read: OpenRead
   readonly #deps: FailoverDeps
   hasBegun = false
-  /** Members that were asked in this round, and those of them that have no value. */
-  readonly #asked = new Set<PeerId>()
+  /** The members tried in this round, and those of them that had no value. */
+  readonly #tried = new Set<PeerId>()
   readonly #withoutValue = new Set<PeerId>()
-  /** A member that is primary by this member's view, but not by its own. It may still have the record. */
+  /** A member that is the primary in this member's view, but not in its own. It may still have the record. */
   #disputedPrimary: PeerId | undefined
   /** The last member that has no value and was not allowed to load it. */
   #loadCandidate: PeerId | undefined
@@ -155,59 +167,60 @@ export class Failover {
     this.#deps = deps
   }
 
-  /** From now on the peer is asked like a backup. */
+  /** Adds a member that has refused the read as primary to the candidates. */
   treatAsBackup(peer: PeerId): void {
     this.#disputedPrimary = peer
   }
 
-  /** All backups were asked and have no value. */
+  /** True if every backup has replied that it has no value. */
   get isAbsentEverywhere(): boolean {
     const backups = this.#deps.backupClient.of(this.#read)
     return backups.length > 0 && backups.every(peer => this.#withoutValue.has(peer))
   }
 
   /**
-   * Undefined if no backup has answered. `isCutOff` tells whether the primary cannot be asked, so that the last backup
-   * may load. It is called each time, because the ranks move up when the primary is declared dead:
+   * Runs one round over the backups. Resolves with undefined if none has an answer. `isCutOff` returns whether the
+   * primary is unreachable, in which case the last backup may load. It is evaluated for each request, because a backup
+   * is promoted when the primary is declared dead:
    *
-   *   1. A is lost ─ its backup B is asked, and is busy ─ A is declared dead ─ B is primary, and its backup C is empty.
-   *      B has the key and can be reached, so C must not load it.
+   *   A is lost ─ the read goes to its backup B, which is busy ─ A is declared dead ─ B is primary, and its new
+   *   backup C is empty. B has the key and is reachable, so C must not load it.
    */
   async read(isCutOff: () => boolean): Promise<Answer | FailedLoad | undefined> {
-    // Since the last round a link may be back, or a backup may be in sync.
-    this.#asked.clear()
+    // Start afresh: since the last round, a link may have come back, or a backup may have caught up.
+    this.#tried.clear()
     this.#withoutValue.clear()
-    // Only the last member may load, so that one process calls the origin and not each.
+    // Only the last backup may load, because a later one may have a value that an earlier one lacks.
     const wantsLoad = this.#read.request.mode === 'load'
     for (let peer = this.#next(); peer !== undefined && !this.#read.isOver; peer = this.#next()) {
       if (!this.hasBegun) this.#deps.stats.failoversTotal++
       this.hasBegun = true
-      this.#asked.add(peer)
+      this.#tried.add(peer)
       const mayLoad = isCutOff() && !(wantsLoad && this.#next() !== undefined)
-      const reply = await this.#ask(peer, mayLoad)
+      const reply = await this.#readFrom(peer, mayLoad)
       if (reply !== undefined && reply !== 'absent') return reply
       if (reply === undefined) continue
       this.#withoutValue.add(peer)
       this.#loadCandidate = mayLoad ? undefined : peer
     }
-    return isCutOff() ? ((await this.#askSelf()) ?? this.#loadAtBackup()) : undefined
+    return isCutOff() ? ((await this.#readOwnStore()) ?? this.#loadAtBackup()) : undefined
   }
 
   /**
    * This member may have the only copy, although it is no backup of the key:
    *
-   *   It wrote the key while it took A for dead ─ A is back, and primary ─ the path between the two is broken, so A
+   *   It wrote the key while it considered A dead ─ A returns as primary ─ the path between the two is broken, so A
    *   cannot fetch the value.
    */
-  async #askSelf(): Promise<Answer | FailedLoad | undefined> {
+  async #readOwnStore(): Promise<Answer | FailedLoad | undefined> {
     const { topology } = this.#deps
-    if (this.#asked.has(topology.self) || !topology.isReachable(topology.self)) return undefined
+    if (this.#tried.has(topology.self) || !topology.isReachable(topology.self)) return undefined
     return this.#valueAt(topology.self)
   }
 
   /**
-   * A backup has no value and was not allowed to load it, because others were left to be asked. Now it may load for
-   * all callers.
+   * Goes back to a backup that had no value, and was not allowed to load because others had yet to be tried. It may now
+   * load the key for all callers.
    */
   async #loadAtBackup(): Promise<Answer | FailedLoad | undefined> {
     const peer = this.#loadCandidate
@@ -216,26 +229,26 @@ export class Failover {
   }
 
   async #valueAt(peer: PeerId): Promise<Answer | FailedLoad | undefined> {
-    const reply = this.#read.isOver ? undefined : await this.#ask(peer, true)
+    const reply = this.#read.isOver ? undefined : await this.#readFrom(peer, true)
     return reply === 'absent' ? undefined : reply
   }
 
-  /** Healthy members come first. The others may still answer. */
+  /** The next member to try. Healthy ones come first, but one that is merely reachable may still answer. */
   #next(): PeerId | undefined {
     const { backupClient, topology } = this.#deps
-    const holders = [this.#disputedPrimary, ...backupClient.of(this.#read)]
-    const notAsked = holders.filter(peer => peer !== undefined && !this.#asked.has(peer)) as PeerId[]
-    return notAsked.find(peer => topology.isHealthy(peer)) ?? notAsked.find(peer => topology.isReachable(peer))
+    const candidates = [this.#disputedPrimary, ...backupClient.of(this.#read)]
+    const untried = candidates.filter(peer => peer !== undefined && !this.#tried.has(peer)) as PeerId[]
+    return untried.find(peer => topology.isHealthy(peer)) ?? untried.find(peer => topology.isReachable(peer))
   }
 
-  #ask(peer: PeerId, mayLoad: boolean): Promise<BackupReply> {
+  #readFrom(peer: PeerId, mayLoad: boolean): Promise<BackupReply> {
     return new Promise(resolve => {
-      const terms = { mayLoad, canAskOthers: () => this.#next() !== undefined }
+      const terms = { mayLoad, hasOtherBackup: () => this.#next() !== undefined }
       const onReply = (reply: BackupReply): void => {
         this.#read.callEnded()
         resolve(reply)
       }
-      this.#read.askedAt(this.#deps.backupClient.ask(peer, this.#read, terms, onReply))
+      this.#read.setCurrentCall(this.#deps.backupClient.ask(peer, this.#read, terms, onReply))
     })
   }
 }
@@ -244,24 +257,24 @@ const READS_PER_HEDGE = 10
 const HEDGES_MAX = 100
 
 /**
- * Limits hedges to a tenth of all reads, with a reserve of a hundred after a quiet time. A second request makes one
- * slow read fast. But if all members are slow, second requests for all reads would make them slower.
+ * A token bucket that limits hedges to a tenth of all reads, with a burst of a hundred. A hedge speeds up one slow
+ * read, but if all members are slow, hedging every read would slow them down further.
  *
- * Requests that replace a lost or silent peer are free, because that peer does not answer.
+ * Requests that replace one to a lost or silent peer are not charged, because that peer does not answer at all.
  */
 export class HedgeBudget {
   /** Counted in reads, so that it stays a whole number. */
-  #saved = HEDGES_MAX * READS_PER_HEDGE
+  #tokens = HEDGES_MAX * READS_PER_HEDGE
 
   /** Each read of a cache with backups earns a tenth of a hedge. */
   earn(): void {
-    if (this.#saved < HEDGES_MAX * READS_PER_HEDGE) this.#saved++
+    if (this.#tokens < HEDGES_MAX * READS_PER_HEDGE) this.#tokens++
   }
 
   /** False if the budget is spent. The read then waits for the primary. */
   spend(): boolean {
-    if (this.#saved < READS_PER_HEDGE) return false
-    this.#saved -= READS_PER_HEDGE
+    if (this.#tokens < READS_PER_HEDGE) return false
+    this.#tokens -= READS_PER_HEDGE
     return true
   }
 }

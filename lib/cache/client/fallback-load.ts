@@ -1,18 +1,18 @@
 /**
- * A load in this process, for a read that the mesh does not answer (requests.md Q4). A read with a loader never fails
- * because of the mesh, and never waits long for it.
+ * Calls the loader in this process when the mesh does not answer a read (requests.md Q4). As a result, a read with a
+ * loader never fails because of the mesh, and never waits long for it.
  *
- *   150 ms without an answer ─▶ does a healthy member load the value or answer earlier reads, or does the partition move?
- *                                 ├─ yes ─▶ wait as long again, then check again
- *                                 └─ no  ─▶ load here; the first value is the answer, from here or from the mesh
- *   the mesh has failed the read ─▶ load here; if that fails too, the caller gets the error of the loader
+ *   150 ms without an answer ─▶ is a healthy member loading it or serving earlier reads, or is the partition moving?
+ *                                 ├─ yes ─▶ restart the wait
+ *                                 └─ no  ─▶ load here; the first value wins, from here or from the mesh
+ *   the read fails in the mesh ─▶ load here; if that fails too, the caller gets the error of the loader
  *
- * One load serves all callers of this process, and its result serves later ones for two seconds. The origin gate counts
- * it like any other load. The mesh does not store the result, because only the primary knows of later writes.
+ * All callers in this process share one load, and its result is reused for two seconds. It passes the origin gate like
+ * any other load. The result is not stored in the mesh, because only the primary can order it against later writes.
  *
- * The 150 ms are for a quick mesh. A member that stalls again and again gets more, and so do all others while this
- * process is slow or new (`cluster/rpc/client.ts`). Otherwise an overloaded mesh, or a deploy, would send every read to the
- * origin.
+ * The 150 ms apply to a responsive mesh. The wait is longer for a member that stalls repeatedly, and for all members
+ * while this process is slow or has just started (`cluster/rpc/client.ts`). Otherwise an overloaded mesh or a deploy
+ * would send every read to the origin.
  */
 
 import { ANSWERS_WITHIN_MS } from '../../cluster/rpc/client.ts'
@@ -25,9 +25,9 @@ import { isNoAnswer } from './call-errors.ts'
 import type { Answer, FailedLoad, MonotonicReads, OpenRead } from './read-request.ts'
 
 /**
- * The wait has so many parts, and a process ends at most one of them in each turn of its event loop. So a slow process
- * waits longer, and a blocked one does not blame others for its own delay. It needs four turns to notice a silent
- * primary, and the answer of a backup comes after the timers of the fifth.
+ * The wait is divided into this many parts, and at most one elapses per turn of the event loop. A slow process
+ * therefore waits longer, and a blocked one does not mistake its own delay for that of the mesh. It takes four turns to
+ * notice a silent primary, and the reply of a backup arrives after the timers of the fifth.
  */
 const WAIT_PARTS = 6
 
@@ -37,17 +37,17 @@ interface FallbackLoadDeps extends Pick<Context, 'client' | 'topology'> {
   readonly fallbackDeadlines: DeadlineQueue<FallbackLoad>
 }
 
-/** Its deadline is the time that the mesh has to answer. */
+/** The fallback of one read. Its entry in the deadline queue times the current part of the wait for the mesh. */
 export class FallbackLoad extends DeadlineEntry {
   readonly #read: OpenRead
   readonly #deps: FallbackLoadDeps
   readonly #load: () => void
   #hasBegun = false
-  /** So many parts of that time are left, each of this length. */
+  /** The number of parts left in the wait, and the length of each. */
   #partsLeft = 0
   #partMs = 0
   #withdraw: (() => void) | undefined
-  /** The load has failed, but the mesh may still answer. */
+  /** Set if the local load has failed while the mesh may still answer. */
   #failure: FailedLoad | undefined
   hasMeshFailed = false
 
@@ -59,22 +59,27 @@ export class FallbackLoad extends DeadlineEntry {
     this.#load = read.inCallersContext<void>(() => this.#loadHere())
   }
 
-  /** The mesh is asked now. Undefined if no loader may replace its answer. `warm` needs a result that is stored. */
+  /**
+   * Starts the wait for the mesh. Returns undefined if the read has no fallback: it is exact, has no loader, or belongs
+   * to `warm`, which needs a stored result.
+   */
   static for(read: OpenRead, deps: FallbackLoadDeps): FallbackLoad | undefined {
     const { isExact, loader, freshness } = read.request
     if (isExact === true || loader === undefined || freshness === 'warm') return undefined
     const fallbackLoad = new FallbackLoad(read, deps)
-    fallbackLoad.#wait()
+    fallbackLoad.#restartWait()
     return fallbackLoad
   }
 
-  /** The read is answered, or nobody waits for it any more. */
+  /** Called when the read has completed, or has no callers left. */
   readEnded(): void {
     this.#deps.fallbackDeadlines.clear(this)
     this.#withdraw?.()
   }
 
-  /** The mesh has failed the read. True if this load decides what the callers get. */
+  /**
+   * Called when the read has failed in the mesh. Returns true if this load now determines the result for the callers.
+   */
   beginAfter(error: unknown): boolean {
     if (!isNoAnswer(error)) return false
     this.hasMeshFailed = true
@@ -83,7 +88,7 @@ export class FallbackLoad extends DeadlineEntry {
     return true
   }
 
-  /** The result of a recent load of this key. */
+  /** The result of a recent local load of this key, if it may be reused. */
   recentResult(): Answer | FailedLoad | undefined {
     const { request } = this.#read
     if (request.freshness === 'refresh') return undefined
@@ -93,30 +98,36 @@ export class FallbackLoad extends DeadlineEntry {
     return reply && this.#read.answerIn(reply, topology.self)
   }
 
-  partOver(): void {
-    // If the member that loads the value is lost later, others have nearly the whole time.
-    if (this.#read.isProgressing() || this.#deps.topology.movingMs(this.#read.partition) > 0) return this.#wait()
-    // A slow peer gets more time. A read checks that only without progress, because thousands may wait for a slow origin.
+  onPartElapsed(): void {
+    // Progress restarts the wait. If the loading member is lost later, the others still have nearly the full time.
+    if (this.#read.isProgressing() || this.#deps.topology.movingMs(this.#read.partition) > 0) return this.#restartWait()
+    // Extend the wait for a slow peer. This is checked only when there is no progress, because thousands of reads may
+    // be waiting for a slow origin.
     if (this.#partsLeft === WAIT_PARTS) this.#partMs = Math.max(this.#partMs, this.#meshMs() / WAIT_PARTS)
-    if (--this.#partsLeft > 0) this.#deps.fallbackDeadlines.set(this, this.#nextPartMs())
+    this.#partsLeft--
+    if (this.#partsLeft > 0) this.#deps.fallbackDeadlines.set(this, this.#nextPartMs())
     else this.#begin()
   }
 
-  /** A slow backup gets its own time, but only until it answers. If it has no value, the silent primary gets no more. */
+  /**
+   * A slow backup gets extra time, but only until it replies. If it has no value, the silent primary does not inherit
+   * that time.
+   */
   #nextPartMs(): number {
     const peer = this.#read.awaitedPeer
     return Math.max(this.#partMs, peer === undefined ? 0 : this.#deps.client.answersWithinMs(peer) / WAIT_PARTS)
   }
 
-  /** The mesh has its whole time to answer, from now on. */
-  #wait(): void {
+  /** Starts or restarts the full wait. */
+  #restartWait(): void {
     this.#partsLeft = WAIT_PARTS
     this.#deps.fallbackDeadlines.set(this, this.#partMs)
   }
 
   #meshMs(): number {
     const { topology, client } = this.#deps
-    // If the primary has no link, a backup has to answer. If this member is the primary, it may have to ask another one.
+    // Use the first other replica that is reachable. If the primary has no link, a backup has to answer, and if this
+    // member is the primary, it may depend on another replica.
     const peer = topology
       .replicasOf(this.#read.partition)
       .find(peer => peer !== topology.self && topology.isReachable(peer))
@@ -152,7 +163,7 @@ export class FallbackLoad extends DeadlineEntry {
       if (freshness === 'usual' && mayBeStale(definition)) void this.#read.answerIfStale()
     } else {
       this.#read.answered(answer)
-      // Otherwise the primary would load the value for nobody.
+      // Withdraw the request, or the primary would load a value that no caller needs.
       this.#read.withdraw()
     }
   }

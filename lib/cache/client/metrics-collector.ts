@@ -1,7 +1,7 @@
 /**
- * The metrics of all members, so that each process can answer for the whole mesh.
+ * Collects the metrics of all members, so that any process can report on the whole mesh.
  *
- * A report travels as JSON. Releases differ in their metrics, and must still understand each other.
+ * Reports are sent as JSON, because releases with different sets of metrics must still understand each other.
  */
 
 import type { PeerId } from '../../base/ports/transport.ts'
@@ -24,13 +24,13 @@ export class MetricsCollector<Report extends object> {
     })
   }
 
-  /** Members that do not answer in time are missing. */
+  /** Members that do not answer in time are left out. */
   async ofAll(peers: readonly PeerId[], timeoutMs: number): Promise<Report[]> {
-    const reports = await Promise.all(peers.map(peer => this.#ask(peer, timeoutMs)))
+    const reports = await Promise.all(peers.map(peer => this.#requestReport(peer, timeoutMs)))
     return [this.#deps.own(), ...reports.flatMap(report => report ?? [])]
   }
 
-  async #ask(peer: PeerId, timeoutMs: number): Promise<Report | undefined> {
+  async #requestReport(peer: PeerId, timeoutMs: number): Promise<Report | undefined> {
     const reply = await this.#deps.client.ask(peer, { type: 'report' }, { timeoutMs })
     return reply.type === 'reported' ? reportOf(reply.json) : undefined
   }

@@ -1,24 +1,25 @@
 /**
- * One read under way: who waits for it, which member is asked, and what happens if that goes wrong (requests.md Q2).
+ * The state machine of one read in flight. It holds the waiting callers, chooses the member to send the request to, and
+ * handles retries and failover (requests.md Q2).
  *
- *   next ─┬─ the primary is healthy ─▶ ask it ─┬─ a value · absent · loaded                  ─▶ answer
- *         │                             ▲      ├─ lease: load here, and tell the primary     ─▶ answer
- *         │                             │      ├─ silent: a backup is asked too, and answers ─▶ answer
- *         │                             │      ├─ not the primary: make both views equal     ─▶ next
- *         │                             │      ├─ it is still syncing                        ─▶ next
- *         │                             │      ├─ overloaded: wait a moment                  ─▶ next
- *         │                             │      ├─ no link: wait for one, or for a new view   ─▶ next
- *         │                             │      └─ link lost, or no answer in time            ─▶ next
+ *   next ─┬─ the primary is healthy ─▶ send ─┬─ a value · absent · loaded                   ─▶ answer
+ *         │                             ▲    ├─ lease: load here, send the result back      ─▶ answer
+ *         │                             │    ├─ silent: hedge, and the backup has a value   ─▶ answer
+ *         │                             │    ├─ not the primary: sync the views             ─▶ next
+ *         │                             │    ├─ the primary is still syncing                ─▶ next
+ *         │                             │    ├─ overloaded: pause                           ─▶ next
+ *         │                             │    ├─ no link: wait for one, or for a new view    ─▶ next
+ *         │                             │    └─ link lost, or timeout                       ─▶ next
  *         │                    no value │
- *         └─ it is not ─▶ ask the backups ─ a value                                          ─▶ answer
+ *         └─ it is not ─▶ try the backups ─ a value                                         ─▶ answer
  *
- * After 2.5 times `timeout`, there is no next step, and the read fails as unavailable. This time begins again after a
- * wait for a load.
+ * After 2.5 times `timeout`, the read stops retrying and fails. This deadline restarts after a wait for a load.
  *
- * Meanwhile, a read with a loader waits about 150 ms for the mesh, and then loads here (`fallback-load.ts`).
+ * A read with a loader does not wait that long. After about 150 ms without an answer, it also loads the value in this
+ * process (`fallback-load.ts`).
  *
- * No member forwards a request, so no two members wait for each other. Writes are sent by `write.ts`, because they wait
- * longer and must not be made twice.
+ * Members never forward a request, so two members cannot wait for each other. Writes have their own retry loop
+ * (`write.ts`), because they cannot fail over and must not be applied twice.
  */
 
 import { inThisContext, pause } from '../../base/async.ts'
@@ -69,19 +70,19 @@ import {
   storedAnswer
 } from './read-request.ts'
 
-/** After this many times `timeout`, a read makes no further attempt. A write has the same limit. */
+/** The deadline of a read or a write, as a multiple of `timeout`. It outlasts the detection of a dead primary. */
 export const TIMEOUT_FACTOR = 2.5
-/** A caller joins a read only if this many times `timeout` are left until its deadline. */
+/** A caller inherits the deadline of a read that it joins, so at least this multiple of `timeout` must be left. */
 const JOINED_FACTOR_MIN = 2
-/** A read waits no longer than this for two views to become equal. */
+/** Maximum wait for a view sync before the read is retried. */
 const VIEW_SYNC_MS_MAX = 20
-/** After this wait for a link or a new view, the read checks whether it was answered meanwhile. */
+/** Maximum wait for a link or a new view, after which the read checks whether it has completed meanwhile. */
 const CHANGE_WAIT_MS_MAX = 500
 /**
- * Calls that stay open after `softTimeout`. While the origin hangs, more of them would leave no capacity for other
- * calls.
+ * Maximum number of requests that stay open after `softTimeout` (loads.md F5). While the origin hangs, more of them
+ * would leave no capacity for other requests.
  */
-const STAYING_MAX = 1_024
+const KEPT_OPEN_MAX = 1_024
 
 export interface PendingReadDeps
   extends Pick<
@@ -96,7 +97,7 @@ export interface PendingReadDeps
   readonly near: Pick<NearCacheManager, 'granted' | 'of'>
   readonly decodePacer: DecodePacer
   readonly fallbackDeadlines: DeadlineQueue<FallbackLoad>
-  /** Reads that `softTimeout` has answered, and whose calls stay open for a lease. */
+  /** Reads that have returned a stale value, and whose requests stay open in case the primary grants a load lease. */
   readonly staying: Set<PendingRead>
 }
 
@@ -114,40 +115,42 @@ export class PendingRead implements OpenRead {
   readonly partition: number
   readonly callers: Caller[] = []
   waitingCallers = 0
-  /** The result of a load under a lease. A caller whose time is over gets it, even if the primary lacks it yet. */
+  /**
+   * The result of a load under a lease. A caller that times out gets it, even if the primary has not received it yet.
+   */
   loaded: Answer | FailedLoad | undefined
   isOver = false
-  /** This member wants a near copy of the value. */
+  /** Whether the request asks the primary for a near copy of the value. */
   keepsCopy = false
   readonly #deps: PendingReadDeps
-  readonly #onOver: (read: PendingRead) => void
+  readonly #onEnd: (read: PendingRead) => void
 
   #beganMs = 0
   #untilMs = 0
-  /** How often the member that was asked has said that it is not the primary. */
+  /** The number of `notPrimary` replies so far. */
   #misroutes = 0
-  /** A primary that has answered nothing for `timeout`. */
+  /** The last primary at which an attempt timed out. */
   #timedOutAt: PeerId | undefined
-  /** A primary that has had no capacity for the read. */
+  /** The last primary at which an attempt was refused as overloaded. */
   #overloadedAt: PeerId | undefined
-  /** The way through the backups. Undefined until the first of them is needed. */
+  /** Created when the read first needs a backup. */
   #failover: Failover | undefined
   /** The load that this process may run if the mesh does not answer (requests.md Q4). */
   #fallbackLoad: FallbackLoad | undefined
   #cancelSoftTimeout: Cancel | undefined
-  /** This member loads the value, or waits for the load as the primary. */
+  /** True while this member loads the value under a lease, or waits for a load as the primary. */
   #isLoadingHere = false
-  #hasAsked = false
-  /** The latest call. Undefined if this member itself is asked. */
+  #hasRequested = false
+  /** The latest call. Undefined if the request went to this member itself. */
   #call: OpenCall | undefined
-  /** Cancels the wait at this member, or the hedge of the call. */
+  /** Cancels the request to this member itself, or the hedge of the call. */
   #onWithdraw: Cancel | undefined
 
-  constructor(request: ReadRequest, partition: number, deps: PendingReadDeps, onOver: (read: PendingRead) => void) {
+  constructor(request: ReadRequest, partition: number, deps: PendingReadDeps, onEnd: (read: PendingRead) => void) {
     this.request = request
     this.partition = partition
     this.#deps = deps
-    this.#onOver = onOver
+    this.#onEnd = onEnd
   }
 
   begin(): void {
@@ -157,18 +160,21 @@ export class PendingRead implements OpenRead {
     if (definition.backups > 0) this.#deps.budget.earn()
     if (mode !== 'stored') {
       this.#fallbackLoad = FallbackLoad.for(this, this.#deps)
-      if (definition.softTimeoutMs < Number.POSITIVE_INFINITY) this.#limitLoad()
+      if (definition.softTimeoutMs < Number.POSITIVE_INFINITY) this.#startSoftTimeout()
     }
     if (this.request.isLocal === true) this.#meshFailed(unavailable(definition))
     else this.#next()
   }
 
   /**
-   * Once the request is sent, later callers need one of their own (requests.md Q5). A request to this member itself is sent at
-   * once. An old read takes no callers either, because they would share its deadline.
+   * Whether another caller may share this read (requests.md Q5). That ends when the request is sent, which is
+   * immediately if it goes to this member itself. It also ends when the read gets old, because the caller would inherit
+   * its deadline.
    */
-  get takesCallers(): boolean {
-    return !(this.#call?.departure.sent ?? this.#hasAsked) && this.#leftMs >= this.#deps.timeoutMs * JOINED_FACTOR_MIN
+  get isJoinable(): boolean {
+    return (
+      !(this.#call?.departure.sent ?? this.#hasRequested) && this.#leftMs >= this.#deps.timeoutMs * JOINED_FACTOR_MIN
+    )
   }
 
   get attemptMs(): number {
@@ -186,15 +192,15 @@ export class PendingRead implements OpenRead {
     return call.waits > 0 || call.peer === this.#overloadedAt || call.hasMovedUp()
   }
 
-  askedAt(call: OpenCall | undefined, onWithdraw?: Cancel): void {
-    this.#hasAsked = true
+  setCurrentCall(call: OpenCall | undefined, onWithdraw?: Cancel): void {
+    this.#hasRequested = true
     this.#call = call
     this.#onWithdraw = onWithdraw
     if (this.isOver) this.withdraw()
   }
 
   callEnded(): void {
-    if (this.#call !== undefined && this.#call.waits > 0) this.#waitedForLoad()
+    if (this.#call !== undefined && this.#call.waits > 0) this.#extendDeadlineAfterLoad()
   }
 
   withdraw(): void {
@@ -210,18 +216,18 @@ export class PendingRead implements OpenRead {
 
   // ── the next step ──
 
-  /** Each way through the diagram completes the read, or comes back to here. */
+  /** Starts the next attempt. Every path in the diagram above either completes the read or returns here. */
   #next(): void {
     if (this.isOver) return
-    if (this.#misroutes > 1 || this.#isPrimaryUnhealthy()) this.#askBackups()
-    else this.#askPrimary()
+    if (this.#misroutes > 1 || this.#isPrimaryUnhealthy()) this.#tryBackups()
+    else this.#requestFromPrimary()
   }
 
   #nextAfter(ended: Promise<unknown>): void {
     ended.then(() => this.#next()).catch((error: unknown) => this.#meshFailed(error))
   }
 
-  /** A loader replaces the answer of the mesh. Without one, an older value is better than an error. */
+  /** Falls back to the loader if there is one. Otherwise a possibly outdated local record is better than an error. */
   #meshFailed(error: unknown): void {
     if (this.#fallbackLoad?.beginAfter(error) === true) return
     const mayBeOld = isNoAnswer(error) && mayAskBackups(this.request) && this.request.isExact !== true
@@ -241,19 +247,19 @@ export class PendingRead implements OpenRead {
   // ── without the primary ──
 
   /** Undefined if only the primary may answer. */
-  #wayThroughBackups(): Failover | undefined {
+  #ensureFailover(): Failover | undefined {
     if (mayAskBackups(this.request)) this.#failover ??= new Failover(this, this.#deps)
     return this.#failover
   }
 
-  #askBackups(): void {
-    const asked = this.#wayThroughBackups()?.read(() => this.#isPrimaryCutOff()) ?? Promise.resolve(undefined)
-    asked
+  #tryBackups(): void {
+    const round = this.#ensureFailover()?.read(() => this.#isPrimaryCutOff()) ?? Promise.resolve(undefined)
+    round
       .then(answer => {
         const found = answer ?? this.#fallbackLoad?.recentResult()
         if (found !== undefined) this.answered(found)
         else if (this.#isWaitPointless()) this.#meshFailed(unavailable(this.request.definition))
-        else this.#askPrimary()
+        else this.#requestFromPrimary()
       })
       .catch((error: unknown) => this.#meshFailed(error))
   }
@@ -266,8 +272,8 @@ export class PendingRead implements OpenRead {
   }
 
   /**
-   * For a read without a loader, a primary also counts as cut off after one timeout. Otherwise the loss of two primaries
-   * in a row would fail the read.
+   * For a read without a loader, a primary also counts as cut off after one timeout. Otherwise the loss of two
+   * primaries in a row would fail the read.
    */
   #isPrimaryCutOff(): boolean {
     const { topology } = this.#deps
@@ -278,9 +284,9 @@ export class PendingRead implements OpenRead {
   }
 
   /**
-   * No backup has a value, and the primary that would load it cannot be reached. So the read fails, and this process
-   * loads. A read with the caller's own loader waits on, because a new primary would let only one process load. So does
-   * one that may not load here.
+   * True if no backup has a value, and the primary that would load it is unreachable. The read then gives up on the
+   * mesh, and loads in this process. Two kinds of read keep waiting: one with the caller's own loader, because a new
+   * primary would let only one process load, and one that has no fallback load.
    */
   #isWaitPointless(): boolean {
     if (this.#failover?.isAbsentEverywhere !== true || this.request.mode !== 'load') return false
@@ -289,35 +295,35 @@ export class PendingRead implements OpenRead {
     return primary !== undefined && !this.#deps.topology.isReachable(primary)
   }
 
-  // ── asking the primary ──
+  // ── requests to the primary ──
 
-  #askPrimary(): void {
+  #requestFromPrimary(): void {
     if (this.isOver) return
     if (this.#leftMs === 0) return this.#meshFailed(this.#noPrimary())
     const { topology } = this.#deps
     if (topology.state === 'left') return this.#meshFailed(topology.leftError())
     // The read may have begun before this member noticed that it is on the smaller side of a split.
     if (!topology.hearsEnough()) return this.#failed(topology.tooFewMembers())
-    // Looked up again, because another member may have become primary while backups were asked.
+    // Look the primary up again, because it may have changed while the backups were tried.
     const primary = topology.primaryOf(this.partition)
     if (primary === undefined || !topology.isReachable(primary))
       return this.#nextAfter(topology.nextChange(Math.min(this.#leftMs, CHANGE_WAIT_MS_MAX)))
-    const onReply = this.inCallersContext((reply: Reply | CallFailed) => this.#replied(primary, reply))
-    if (primary === topology.self) this.#askSelf(onReply)
-    else this.#askPeer(primary, onReply)
+    const onReply = this.inCallersContext((reply: Reply | CallFailed) => this.#handleReply(primary, reply))
+    if (primary === topology.self) this.#requestFromSelf(onReply)
+    else this.#requestFromPeer(primary, onReply)
   }
 
-  #askSelf(onReply: (reply: Reply) => void): void {
+  #requestFromSelf(onReply: (reply: Reply) => void): void {
     const { primary, topology } = this.#deps
     const cancel = primary.read(topology.self, requestOf(this.request, false), reply => {
-      if (this.#isLoadingHere) this.#waitedForLoad()
+      if (this.#isLoadingHere) this.#extendDeadlineAfterLoad()
       this.#isLoadingHere = reply.type === 'waiting'
       if (!this.#isLoadingHere) onReply(reply)
     })
-    this.askedAt(undefined, cancel)
+    this.setCurrentCall(undefined, cancel)
   }
 
-  #askPeer(primary: PeerId, onReply: (reply: Reply | CallFailed) => void): void {
+  #requestFromPeer(primary: PeerId, onReply: (reply: Reply | CallFailed) => void): void {
     const { request } = this
     const { client, backupClient } = this.#deps
     let cancelHedge: Cancel | undefined
@@ -328,7 +334,7 @@ export class PendingRead implements OpenRead {
         this.answered(answer)
       })
     }
-    // Backups that were asked already have no value.
+    // After a failover, a hedge is pointless: the backups have been tried, and had no value.
     const mayHedge = mayAskBackups(request) && request.isExact !== true && this.#failover?.hasBegun !== true
     const loadMs = request.definition.loadTimeoutMs * 2
     const terms = { timeoutMs: this.attemptMs, loadMs, untilMs: this.#untilMs, onSlow: mayHedge ? hedge : notHedged }
@@ -337,11 +343,14 @@ export class PendingRead implements OpenRead {
       this.callEnded()
       onReply(reply)
     })
-    this.askedAt(call, () => cancelHedge?.())
+    this.setCurrentCall(call, () => cancelHedge?.())
   }
 
-  /** If a slow load used up the time of the mesh, each reader would call the origin after the loss of the primary. */
-  #waitedForLoad(): void {
+  /**
+   * Restarts the deadline after a wait for a load, within twice `loadTimeout` of the start of the read. Otherwise a
+   * slow load would use up the deadline, and if the primary were then lost, every reader would call the origin.
+   */
+  #extendDeadlineAfterLoad(): void {
     const { clock, timeoutMs } = this.#deps
     const { mode, definition } = this.request
     const nowMs = clock.monotonic()
@@ -349,7 +358,7 @@ export class PendingRead implements OpenRead {
     if (mode !== 'stored' && hasTime) this.#untilMs = nowMs + timeoutMs * TIMEOUT_FACTOR
   }
 
-  #replied(primary: PeerId, reply: Reply | CallFailed): void {
+  #handleReply(primary: PeerId, reply: Reply | CallFailed): void {
     try {
       if (reply.type === 'overloaded') this.#waitForCapacity(primary)
       else if (reply instanceof CallFailed) this.#callFailed(primary, reply)
@@ -370,13 +379,19 @@ export class PendingRead implements OpenRead {
     else this.#meshFailed(isTimeout ? notInTime(topology, this.request.definition, primary) : this.#noPrimary())
   }
 
-  /** The primary has waited before it said so. At the deadline, no copy here can stand in for what it does not know. */
+  /**
+   * Retries without a pause, because the primary has already waited before this reply. At the deadline the read fails
+   * without a fallback: a local record cannot stand in for those that the primary has yet to receive.
+   */
   #primaryIsSyncing(primary: PeerId): void {
     if (this.#leftMs > SYNCING_WAIT_MS) this.#next()
     else this.#failed(stillSyncing(this.#deps.topology, this.request.definition, primary))
   }
 
-  /** A burst of reads must not go to the origin only because its requests or replies do not fit into the link at once. */
+  /**
+   * Retries after a pause. A burst of reads must not fall back to the origin just because its requests or replies do
+   * not all fit into the link at once.
+   */
   #waitForCapacity(primary: PeerId): void {
     this.#overloadedAt = primary
     if (this.#leftMs > OVERLOADED_PAUSE_MS) this.#nextAfter(pause(this.#deps.clock, OVERLOADED_PAUSE_MS))
@@ -384,16 +399,16 @@ export class PendingRead implements OpenRead {
   }
 
   /**
-   * Makes the two views equal. If that did not help, the peer may need a moment to learn of a death. It is a backup by its
-   * own view, so it is asked as one.
+   * Handles `notPrimary`. After the first refusal, the views are synced. If the peer refuses again, it may not have
+   * learned of a death yet. It is then a backup in its own view, so it is read as one.
    */
   #misrouted(primary: PeerId): void {
     if (this.#leftMs === 0) return this.#meshFailed(this.#noPrimary())
     const { topology } = this.#deps
     this.#misroutes++
     if (primary === topology.self) return this.#nextAfter(topology.nextChange(VIEW_SYNC_MS_MAX))
-    this.#wayThroughBackups()?.treatAsBackup(primary)
-    // No pause before the first round of backups. Otherwise the 150 ms pass, and the read calls the origin.
+    this.#ensureFailover()?.treatAsBackup(primary)
+    // Try the backups without a pause. Otherwise the 150 ms would pass, and the fallback load would call the origin.
     if (this.#misroutes === 2) return this.#next()
     const changed = topology.nextChange(VIEW_SYNC_MS_MAX)
     this.#nextAfter(this.#misroutes === 1 ? Promise.race([topology.syncViewWith(primary), changed]) : changed)
@@ -404,7 +419,7 @@ export class PendingRead implements OpenRead {
   answerIn(reply: Reply, primary: PeerId): Answer | FailedLoad | undefined {
     switch (reply.type) {
       case 'hit':
-        return this.#storedIn(reply, primary)
+        return this.#handleHit(reply, primary)
       case 'absent':
         return undefined
       case 'loaded':
@@ -428,14 +443,16 @@ export class PendingRead implements OpenRead {
     this.#deps.near.granted({ primary, readLease, beganMs: this.#beganMs }, key, value)
   }
 
-  /** The callers get the stored value. With a lease, this member also loads a new one for later readers. */
-  #storedIn(hit: MessageOf<'hit'>, primary: PeerId): Answer {
+  /**
+   * Turns a hit into an answer. If it comes with a load lease, this member also refreshes the value in the background.
+   */
+  #handleHit(hit: MessageOf<'hit'>, primary: PeerId): Answer {
     this.#noteSeen(hit.stamp)
     const answer = storedAnswer(hit, primary === this.#deps.topology.self ? 'local' : 'primary', primary)
     const { readLease, lease } = hit.details ?? {}
     this.#keepCopy(primary, readLease, answer)
     if (lease !== undefined) {
-      // The loader may ask for this value at any time.
+      // The loader may access the previous value at any time, so its bytes must stay valid.
       retain(answer.bytes)
       const previous = answer.negative ? undefined : answer
       void this.#beginLeased(primary, { ...lease, previous }, 'refresh')
@@ -472,7 +489,7 @@ export class PendingRead implements OpenRead {
     const { leasedLoadRunner, meshClock, topology } = this.#deps
     this.#isLoadingHere = true
     const done = this.#beginLeased(grantor, lease, lease.reason === 'warm' ? 'refresh' : 'user')
-    this.askedAt(undefined, () => leasedLoadRunner.demote(lease))
+    this.setCurrentCall(undefined, () => leasedLoadRunner.demote(lease))
     const { result, arrival } = await done
     const expiresAtMs = meshClock.now() + (role === 'primary' ? Math.max(0, result.ttlMs) : 0)
     const tags = result.keep?.tags ?? NO_TAGS
@@ -482,27 +499,32 @@ export class PendingRead implements OpenRead {
     return this.loaded
   }
 
-  /** After `softTimeout`, the callers get the stale value. The load goes on. */
-  #limitLoad(): void {
+  /** After `softTimeout`, the callers get the stale value if there is one, while the load continues. */
+  #startSoftTimeout(): void {
     const { clock, stats } = this.#deps
-    const onLate = (): void => void this.answerIfStale(() => stats.softTimeoutsTotal++)
+    const onLate = (): void => {
+      void this.answerIfStale(() => stats.softTimeoutsTotal++)
+    }
     if (this.request.freshness === 'usual')
       this.#cancelSoftTimeout = clock.after(this.request.definition.softTimeoutMs, onLate)
   }
 
   async answerIfStale(onFound?: () => void): Promise<void> {
-    const found = await this.#storedNow()
+    const found = await this.#readStored()
     if (found?.stale !== true || this.isOver) return
     onFound?.()
     this.answered(found)
-    this.#stayForLease()
+    this.#keepOpenForLease()
   }
 
-  /** A primary grants its lease late if it is slow, or if it asks other regions first (loads.md F5). */
-  #stayForLease(): void {
+  /**
+   * Keeps the request open if the primary may still grant a load lease: it has not replied yet, or it may be querying
+   * other regions first (loads.md F5). Otherwise the request is withdrawn.
+   */
+  #keepOpenForLease(): void {
     const { clock, staying } = this.#deps
     const mayBeLate = this.#call?.waits === 0 || asksFirst(this.request.definition.regions)
-    if (!mayBeLate || staying.size >= STAYING_MAX) return this.withdraw()
+    if (!mayBeLate || staying.size >= KEPT_OPEN_MAX) return this.withdraw()
     staying.add(this)
     clock.after(this.attemptMs, () => {
       staying.delete(this)
@@ -510,8 +532,11 @@ export class PendingRead implements OpenRead {
     })
   }
 
-  /** The value that is stored now, even a stale one. This is a read of its own, because the primary may be lost. */
-  #storedNow(): Promise<Answer | undefined> {
+  /**
+   * Reads the currently stored value, even a stale one. This is a separate read with its own failover, because the
+   * primary may be lost.
+   */
+  #readStored(): Promise<Answer | undefined> {
     const where = this.#isMeshStillDown() ? ({ isLocal: true } as const) : undefined
     const read = new PendingRead({ ...this.request, ...STORED, ...where }, this.partition, this.#deps, () => {})
     return new Promise(resolve => {
@@ -521,7 +546,10 @@ export class PendingRead implements OpenRead {
     })
   }
 
-  /** The mesh may have recovered during the local load. After a stall, this member does not know yet, so it asks again. */
+  /**
+   * The mesh may have recovered during the local load. After a stall, this member's view is unreliable, so the mesh is
+   * tried again.
+   */
   #isMeshStillDown(): boolean {
     const { topology } = this.#deps
     if (this.#fallbackLoad?.hasMeshFailed !== true || !topology.isCertain()) return false
@@ -529,37 +557,46 @@ export class PendingRead implements OpenRead {
     return primary === undefined || !topology.isHealthy(primary)
   }
 
-  // ── the end ──
+  // ── completion ──
 
   answered(answer: Answer | FailedLoad | undefined): void {
     if (answer !== undefined && 'failed' in answer) {
       if (answer.failed.code === 'expectedError') return this.#throwExpected(answer.failed.failure)
-      return void this.#loadFailed(answer)
+      void this.#loadFailed(answer)
+      return
     }
     this.#count(sourceOf(answer))
     if (answer?.from === 'backup') this.#outdateCopy(answer.stamp)
-    // `Links` has counted the first caller.
+    // Each caller releases the bytes once. `Links` has already retained them for the first caller.
     if (answer !== undefined && isRetained(answer)) for (let i = 1; i < this.waitingCallers; i++) retain(answer.bytes)
     this.#end(caller => this.#deps.decodePacer.give(answer, caller))
   }
 
-  /** A backup may be ahead of the link from the primary. An older value on that link must not fill an empty copy. */
+  /**
+   * A backup can return a newer value than one that is still in flight from the primary. That older value must not fill
+   * an empty copy when it arrives.
+   */
   #outdateCopy(stamp: number): void {
     const { definition, encodedKey } = this.request
     this.#deps.near.of(definition.namespace)?.outdate(encodedKey, stamp)
   }
 
-  /** The origin has answered, so no stale value may replace the error. Each caller gets a copy of its own. */
+  /**
+   * An expected error is a valid answer of the origin, so no stale value may replace it. Each caller gets its own copy.
+   */
   #throwExpected(failure: string): void {
     this.#count('load')
     this.#end(caller => fail(caller, decodeFailure(failure)))
   }
 
-  /** The member that has loaded may lack the stale value: it holds a lease, or the key has moved meanwhile. */
+  /**
+   * Falls back to a stale value if the cache allows one. That takes another read, because the member that ran the load
+   * may not have it: it only held a lease, or the key has moved since.
+   */
   async #loadFailed({ failed, failedAt }: FailedLoad): Promise<void> {
     const { definition, key, freshness } = this.request
     this.#fallbackLoad?.readEnded()
-    const stale = !this.isOver && freshness === 'usual' && mayBeStale(definition) ? await this.#storedNow() : undefined
+    const stale = !this.isOver && freshness === 'usual' && mayBeStale(definition) ? await this.#readStored() : undefined
     if (stale !== undefined) return this.answered(stale)
     this.#count('failed')
     const member = failedAt === undefined ? undefined : this.#describe(failedAt)
@@ -576,29 +613,29 @@ export class PendingRead implements OpenRead {
     this.#end(caller => fail(caller, error))
   }
 
-  /** The last caller has given up. The request is withdrawn, so nobody may join it any more. */
+  /** Called when the last caller has given up. Withdraws the request, and ends the read so that no caller joins it. */
   abandon(): void {
     this.#end(() => {})
     this.withdraw()
   }
 
-  /** The reads that `warm` makes do not count. */
+  /** Counts one read for each waiting caller. Reads by `warm` are not counted. */
   #count(source: ReadSource): void {
     const { definition, freshness } = this.request
     if (!this.isOver && freshness !== 'warm') definition.counters.reads[source] += this.waitingCallers
   }
 
-  #end(tell: (caller: Caller) => void): void {
+  #end(settle: (caller: Caller) => void): void {
     if (this.isOver) return
     this.isOver = true
     this.#cancelSoftTimeout?.()
     this.#fallbackLoad?.readEnded()
-    this.#onOver(this)
+    this.#onEnd(this)
     for (const caller of this.callers) {
       if (!caller.isWaiting) continue
       caller.isWaiting = false
       try {
-        tell(caller)
+        settle(caller)
       } catch (error) {
         // The caller may have no deadline, so nothing else would end its wait.
         fail(caller, error)
@@ -617,7 +654,9 @@ function sourceOf(answer: Answer | undefined): ReadSource {
   return answer.stale ? 'stale' : answer.from
 }
 
-/** No backup is asked. But only a call with `onSlow` shows whether the peer is silent. */
+/**
+ * The `onSlow` of a read that must not be hedged. The RPC client detects a silent peer only for calls that have one.
+ */
 function notHedged(): void {}
 
 function noLoader(definition: CacheDefinition): Loader {

@@ -1,13 +1,13 @@
 /**
- * Callers of this process that read the same key at the same time share one request.
+ * Coalesces reads: callers in this process that read the same key at the same time share one request.
  *
  * A caller may join a read only until its request has left this process (requests.md Q5):
  *
- *   1. get A leaves ─ the primary answers v1 ─ a set of v2 is acknowledged ─ get B begins ─ v1 arrives.
- *      If B had joined A, B would return a value that was overwritten before B began.
+ *   get A is sent ─ the primary replies v1 ─ a set of v2 is acknowledged ─ get B begins ─ v1 arrives.
+ *   If B had joined A, it would return a value that was overwritten before B began.
  *
- * So B sends a request of its own. If a load still runs at the primary, B joins it there. All requests of one turn
- * leave together. So a thousand gets of one key in one turn are one request.
+ * B therefore sends its own request, and if a load is still running at the primary, joins it there. All requests of one
+ * turn are sent together, so a thousand gets of one key in one turn make one request.
  */
 
 import { callerBegan, callersEnded, whenAborted } from '../../base/async.ts'
@@ -26,34 +26,33 @@ import { DecodePacer } from './decode-pacer.ts'
 import { type Caller, fail, PendingRead, type PendingReadDeps } from './pending-read.ts'
 import { type Answer, isRetained, type ReadRequest, type Stored } from './read-request.ts'
 
-/** Callers of this process that may wait for an answer. Beyond that, new ones are refused. */
+/** Maximum number of callers that wait for a read in this process. Further ones are refused as overloaded. */
 const CALLERS_MAX = 262_144
 
 export interface CallLimits {
   readonly signal: AbortSignal | undefined
-  /** The limit of this call, a load included. Undefined if the caller gave none. */
+  /** The timeout of this call, including any load. Undefined if the caller gave none. */
   readonly timeoutMs: number | undefined
 }
 
 export interface WaitLimits extends CallLimits {
-  /** The monotonic time from which `timeoutMs` counts. So all reads of a call share it. */
+  /** The monotonic time from which `timeoutMs` counts, so that all reads of one call share a deadline. */
   readonly beganMs: number
 }
 
-/** The reads of this process. */
 export class ReadCoalescer {
   readonly #deps: PendingReadDeps
   /**
-   * The latest read in each partition, which others may join. A map would leave old tables behind, because each read is
-   * added and removed. These tables keep reads alive until the next full garbage collection.
+   * The latest read in each partition, which other callers may join. This is an array because a `Map` with so many
+   * inserts and deletes leaves old hash tables behind, which keep reads alive until the next full garbage collection.
    */
   readonly #latest = new Array<PendingRead | undefined>(PARTITIONS).fill(undefined)
-  readonly #onOver = (read: PendingRead): void => this.#readEnded(read)
+  readonly #onEnd = (read: PendingRead): void => this.#readEnded(read)
   #callers = 0
 
   constructor(deps: Omit<PendingReadDeps, 'decodePacer' | 'fallbackDeadlines' | 'staying'>) {
     const fallbackDeadlines: PendingReadDeps['fallbackDeadlines'] = new DeadlineQueue(deps.clock, load =>
-      load.partOver()
+      load.onPartElapsed()
     )
     this.#deps = { ...deps, decodePacer: new DecodePacer(deps.clock), fallbackDeadlines, staying: new Set() }
   }
@@ -62,7 +61,10 @@ export class ReadCoalescer {
     return this.#deps.decodePacer.waitingCallers > 0
   }
 
-  /** The value of a key that this member is primary of. Decode it within this turn, because its bytes are no copy. */
+  /**
+   * Reads a key from the local store if this member is its primary. The bytes are a view into the store, so decode them
+   * within this turn.
+   */
   readHere({ namespace, counters }: CacheDefinition, encodedKey: string): StoredRecord | undefined {
     const { primary, topology, monotonicReads } = this.#deps
     const { self } = topology
@@ -74,12 +76,15 @@ export class ReadCoalescer {
     return found
   }
 
-  /** The primary may have sent this value unasked. No backup may return an older one from now on (requests.md Q6). */
+  /**
+   * Records the version of a near copy, which the primary may have pushed without a read. From now on, no backup may
+   * return an older one (requests.md Q6).
+   */
   noteSeen({ backups }: CacheDefinition, { partition, stamp }: NearEntry): void {
     this.#deps.monotonicReads.seen(partition, backups, stamp)
   }
 
-  /** `keepsCopy`: this member wants a near copy of the value. */
+  /** `keepsCopy`: whether to request a near copy of the value. */
   read(request: ReadRequest, limits: WaitLimits, keepsCopy = false): Promise<Answer | undefined> {
     if (limits.signal?.aborted === true) return Promise.reject(limits.signal.reason)
     if (this.#callers + this.#deps.decodePacer.waitingCallers >= CALLERS_MAX)
@@ -92,8 +97,9 @@ export class ReadCoalescer {
   }
 
   /**
-   * Loads a key in this process, because its value could not be decoded. Without a loader the error stays. The result is
-   * not stored: two releases with different codecs would replace each other's value at each read (requests.md Q4).
+   * Loads a key in this process if `error` means that its stored value could not be decoded, and there is a loader.
+   * Otherwise rejects with `error`. The result is not stored, because two releases with different codecs would replace
+   * each other's value at each read (requests.md Q4).
    */
   loadInstead(error: unknown, request: ReadRequest, limits: WaitLimits): Promise<Answer | undefined> {
     if (!(error instanceof Undecodable) || request.loader === undefined) return Promise.reject(error)
@@ -105,13 +111,13 @@ export class ReadCoalescer {
     const partition = this.#deps.topology.partitionOf(request.definition.namespace, request.encodedKey)
     const latest = this.#latest[partition]
     const isJoined = latest !== undefined && mayJoin(latest, request)
-    const read = isJoined ? latest : new PendingRead(request, partition, this.#deps, this.#onOver)
+    const read = isJoined ? latest : new PendingRead(request, partition, this.#deps, this.#onEnd)
     this.#callers++
     callerBegan()
     read.callers.push(caller)
     read.waitingCallers++
     if (!isJoined) {
-      // Noted first, because a read from the store of this member completes within the next call.
+      // Register the read before `begin`, which completes it synchronously if the value is in the local store.
       this.#latest[partition] = read
       read.keepsCopy = keepsCopy
       read.begin()
@@ -141,18 +147,19 @@ export class ReadCoalescer {
       cancelTimer?.()
       unlisten?.()
     }
-    // V8 makes a function in the old generation if it is assigned to a property directly.
+    // V8 allocates a function in the old generation if its literal is assigned directly to a property.
     caller.clearLimits = clearLimits
   }
 
   #callerGaveUp(read: PendingRead, caller: Caller, reason: unknown): void {
     fail(caller, reason)
-    // The read has completed, and the caller has waited for its turn (`decode-pacer.ts`).
+    // The read has already completed, and the caller was only queued for decoding (`decode-pacer.ts`).
     if (!caller.isWaiting) return
     caller.isWaiting = false
     this.#callers--
     callersEnded(1)
-    if (--read.waitingCallers === 0) read.abandon()
+    read.waitingCallers--
+    if (read.waitingCallers === 0) read.abandon()
   }
 
   #overloaded(request: ReadRequest): MeshError {
@@ -176,7 +183,7 @@ function mayJoin(
   if (isExact !== request.isExact) return false
   if (request.needsBytes === false && needsBytes !== false) return false
   const isSame = request.encodedKey === encodedKey && request.mode === mode && request.freshness === freshness
-  return isSame && request.definition.namespace === definition.namespace && read.takesCallers
+  return isSame && request.definition.namespace === definition.namespace && read.isJoinable
 }
 
 /** Counts a read that ends at the timeout of its caller, and returns its error. */
@@ -193,8 +200,8 @@ export function timedOut(request: ReadRequest, timeoutMs: number, isCounted = fa
 export type From = 'near' | 'primary' | undefined
 
 /**
- * The reads of one cache: from its near cache, or else by a shared request. The near cache is looked up once for each
- * definition.
+ * Reads the keys of one cache from its near cache, and on a miss through the `ReadCoalescer`. The near cache is looked
+ * up only when the definition changes.
  */
 export class NearFirstReader {
   readonly #nearCaches: NearCacheManager
@@ -207,7 +214,7 @@ export class NearFirstReader {
     this.#readCoalescer = readCoalescer
   }
 
-  /** The near entry of a key, if `from` allows one. Decode it at once, because its bytes are no copy. */
+  /** The near entry of a key, if `from` allows one. Its bytes are not copied, so decode it immediately. */
   nearEntry(definition: CacheDefinition, encodedKey: string, from: From): NearEntry | undefined {
     return this.#entryOf(definition, encodedKey, from, IN_PLACE)
   }
@@ -230,15 +237,15 @@ export class NearFirstReader {
     if (freshness === 'warm' || limits.signal?.aborted === true) return this.#readCoalescer.read(request, limits)
     const entry = freshness === 'refresh' ? undefined : this.#entryOf(definition, encodedKey, from)
     if (entry !== undefined) return Promise.resolve(entry)
-    const keepsCopy = this.asking(definition, [encodedKey], from)
+    const keepsCopy = this.beforeRequest(definition, [encodedKey], from)
     return this.#readCoalescer.read(request, limits, keepsCopy && needsBytes !== false)
   }
 
   /**
-   * These keys are requested from the primary now. Their copies are dropped, because they may be older than the answer.
-   * Empty ones stay, so that the next value still fills them. Returns whether the answer is worth keeping.
+   * Called before these keys are requested from the primary. Drops their near copies, which may be older than the
+   * reply. Empty copies stay, so that the next value still fills them. Returns whether the reply is worth keeping.
    */
-  asking(definition: CacheDefinition, encodedKeys: readonly string[], from: From): boolean {
+  beforeRequest(definition: CacheDefinition, encodedKeys: readonly string[], from: From): boolean {
     const near = this.#nearOf(definition)
     if (near === undefined) return false
     let hadCopy = false
@@ -247,7 +254,8 @@ export class NearFirstReader {
       near.drop(key)
       hadCopy = true
     }
-    // The lease of that copy has probably expired. Only a kept answer renews it, also for the other copies.
+    // If there was a copy, its read lease has probably expired. Only a read that keeps its reply renews the lease,
+    // which also covers the other copies from that primary.
     return from !== 'primary' && (hadCopy || near.wantsNext())
   }
 

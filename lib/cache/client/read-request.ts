@@ -1,4 +1,4 @@
-/** The request and the answer of a read. All files of this folder that answer reads share them. */
+/** The types and helpers that the modules of the read path share: requests, answers, and `MonotonicReads`. */
 
 import type { Key } from '../../base/codec/keys.ts'
 import { NO_TAGS } from '../../base/codec/tags.ts'
@@ -13,21 +13,21 @@ import type { Loader } from '../loading/load-result.ts'
 
 export interface ReadRequest {
   readonly definition: CacheDefinition
-  /** The caller may change its array meanwhile. So a load decodes `encodedKey` instead. */
+  /** The caller may mutate an array key while the read is in flight, so a load decodes `encodedKey` instead. */
   readonly key: Key
   readonly encodedKey: string
   readonly mode: 'stored' | 'load' | 'lease'
   readonly freshness: MessageOf<'read'>['freshness']
   /**
-   * With `load`, it is the registered one. With `lease`, it is the caller's own, which runs in this process and in the
-   * async context of the caller. With `stored`, there is none.
+   * In mode `load`, the registered loader. In mode `lease`, the caller's own, which runs in this process and in the
+   * caller's async context. In mode `stored`, undefined.
    */
   readonly loader: Loader | undefined
-  /** False if the caller only asks whether there is a value. */
+  /** False if the caller only checks whether a value exists. */
   readonly needsBytes?: false | undefined
-  /** A slow primary is no reason to ask a backup, because the backup may lag behind. */
+  /** Waits for a slow primary instead of reading from a backup, which may lag behind. */
   readonly isExact?: true | undefined
-  /** The mesh is not asked. Either its value cannot be decoded here, or it has just given no answer. */
+  /** Bypasses the mesh, because its value cannot be decoded here, or because it has just failed to answer. */
   readonly isLocal?: true
 }
 
@@ -48,7 +48,7 @@ export interface Stored {
 export interface Answer extends Stored {
   /** The version of the value. */
   readonly stamp: number
-  /** The end of its freshness, by the mesh clock. A value that was not stored has expired already. */
+  /** When the value stops being fresh, by the mesh clock. A value that was not stored counts as already expired. */
   readonly expiresAtMs: number
   readonly stale: boolean
   /** Encoded by `base/codec/tags.ts`. */
@@ -58,7 +58,10 @@ export interface Answer extends Stored {
   readonly primary: PeerId | undefined
 }
 
-/** A large value in a frame of the primary. Each caller of the read is one user of its memory (`base/memory.ts`). */
+/**
+ * True for a large value that still lies in a frame from the primary. That memory is reference-counted, and each caller
+ * of the read holds one reference (`base/memory.ts`).
+ */
 export function isRetained(answer: Stored & { readonly from?: string }): boolean {
   return isLarge(answer.bytes) && answer.from === 'primary'
 }
@@ -72,29 +75,29 @@ export interface FailedLoad {
   readonly failedAt: PeerId | undefined
 }
 
-/** A read under way, as the ways to its answer see it: backups and a load in this process. */
+/** The interface of a `PendingRead` for its two fallbacks, `Failover` and `FallbackLoad`. */
 export interface OpenRead {
   readonly request: ReadRequest
   readonly partition: number
-  /** The read is answered, or nobody waits for it any more. */
+  /** True once the read has completed, or has no callers left. */
   readonly isOver: boolean
-  /** The time that a member has to answer one more request of this read. */
+  /** The timeout for the next request of this read. */
   readonly attemptMs: number
-  /** The member that was asked, and has not answered yet. */
+  /** The peer that has yet to reply to the current call. */
   readonly awaitedPeer: PeerId | undefined
   /** True if a load of the value runs here or at a healthy peer, or if that peer is busy with earlier reads. */
   isProgressing(): boolean
-  /** Notes where the read is asked now. Without a call, that is this member. */
-  askedAt(call: OpenCall | undefined): void
-  /** That call has its reply, or has failed. */
+  /** Records the call that is now in flight. Undefined if this member serves the request itself. */
+  setCurrentCall(call: OpenCall | undefined): void
+  /** Called when the current call has got its reply, or has failed. */
   callEnded(): void
   withdraw(): void
   /**
-   * For callbacks that may lead to a load here. The caller's own loader needs the async context of the caller, and so
-   * does a trace. Timers and links have that of another request, or none.
+   * Binds a callback that may start a local load to the caller's async context, which the caller's own loader and
+   * tracing need. Callbacks of timers and links run in the context of another request, or in none.
    */
   inCallersContext<T>(work: (value: T) => void): (value: T) => void
-  /** The answer in a reply of this member. */
+  /** Converts a reply of `primary` into an answer. */
   answerIn(reply: Reply, primary: PeerId): Answer | FailedLoad | undefined
   /** Runs the loader here for the member that has granted the lease. Only a primary stores the result. */
   loadUnderLease(grantor: PeerId, lease: MessageOf<'lease'>, role: 'primary' | 'backup'): Promise<Answer | FailedLoad>
@@ -113,13 +116,16 @@ export function requestOf(request: ReadRequest, keepsCopy: boolean): MessageOf<'
   return { type: 'read', namespace: definition.namespace, key, mode, freshness, keepsCopy, needsBytes }
 }
 
-/** Nearly every read completes with this. It names each field, because a spread would take as long as all the rest. */
+/**
+ * This is on the path of nearly every read. It lists each field, because a spread would cost as much as all the rest.
+ */
 export function storedAnswer(
   { bytes, negative, stamp, expiresAtMs, details }: MessageOf<'hit'>,
   from: Answer['from'],
   primary: PeerId | undefined
 ): Answer {
-  const [stale, tags] = details === undefined ? [false, NO_TAGS] : [details.stale, details.tags]
+  const stale = details === undefined ? false : details.stale
+  const tags = details === undefined ? NO_TAGS : details.tags
   return { bytes, negative, stamp, expiresAtMs, stale, tags, from, primary }
 }
 
@@ -142,16 +148,17 @@ export function answerOf(
 }
 
 /**
- * The highest stamp that this member has seen in each partition, in its reads and writes (requests.md Q6). Each read from
- * a backup carries it, and a backup that is not as new gives no answer. So a backup never returns an older value than
- * an earlier read or write of this member. The same holds for a shared load without the primary.
+ * Provides monotonic reads across a failover (requests.md Q6). It tracks the highest stamp that this member has read or
+ * written in each partition. Each read from a backup carries that stamp, and a backup that has not reached it returns
+ * no value. The same check applies to the shared result of a load without the primary.
  *
- * There is one stamp for a partition, not for a key. That takes 64 KiB and one comparison, however many keys there
- * are. It is enough, because a backup gets the changes of a partition in order.
+ * One stamp per partition is enough, because a backup receives the changes of a partition in order. It costs 64 KiB and
+ * one comparison, regardless of the number of keys.
  *
- * A loaded value is not covered if its lease lies below the highest stamp, and the backup does not have it yet.
+ * The guarantee does not cover a loaded value that the backup has yet to receive, if the stamp of its lease is below
+ * the highest one.
  *
- * An older answer of the primary counts, because the primary decides. After a split, the other side may give one.
+ * Replies of the primary are authoritative, and are accepted even if they are older. That can happen after a split.
  */
 export class MonotonicReads {
   #stamps: Float64Array | undefined
@@ -162,18 +169,21 @@ export class MonotonicReads {
   }
 
   seen(partition: number, backups: number, stamp: number): void {
-    const place = placeOf(partition, backups)
+    const slot = slotOf(partition, backups)
     this.#stamps ??= new Float64Array(2 * PARTITIONS)
-    if (stamp > (this.#stamps[place] as number)) this.#stamps[place] = stamp
+    if (stamp > (this.#stamps[slot] as number)) this.#stamps[slot] = stamp
   }
 
   seenStamp({ partition, request }: OpenRead): number {
-    const stamp = this.#stamps?.[placeOf(partition, request.definition.backups)] ?? 0
+    const stamp = this.#stamps?.[slotOf(partition, request.definition.backups)] ?? 0
     return this.#clock.knows(stamp) ? stamp : 0
   }
 }
 
-/** Values without backups have a stamp of their own. No backup gets them, so each one would seem to be behind. */
-function placeOf(partition: number, backups: number): number {
+/**
+ * Caches without backups are tracked separately. Their writes never reach a backup, so their stamps would make every
+ * backup appear to lag.
+ */
+function slotOf(partition: number, backups: number): number {
   return backups > 0 ? partition : PARTITIONS + partition
 }

@@ -1,25 +1,28 @@
 /**
- * Operations that ask many members: `clear`, `invalidateTag` (deletes.md T4) and `keys`.
+ * Operations that fan out to many members: `clear`, `invalidateTag` (deletes.md T4) and `keys`.
  *
- *   clear ─▶ ask all data members for their clocks ─▶ make a stamp above all of them: older records are deleted
- *         ─▶ send it to each until it has confirmed or departed ─▶ has a member joined? ask it too ─▶ done
- *   keys  ─▶ ask the primaries of the first unseen partitions for a page each ─▶ … until all partitions are seen
+ *   clear ─▶ round 1: read the clocks of all data members ─▶ create a stamp above them, which deletes older records
+ *         ─▶ round 2: send it to each until it confirms or departs ─▶ repeat for members that have joined ─▶ done
+ *   keys  ─▶ request a page from each primary of the first unseen partitions ─▶ … until all partitions are seen
  *
- * The first round is needed because the stamp must lie above all earlier writes, whatever clock they have. Each member
- * keeps the stamp as a tombstone and passes it on. Otherwise a replica that missed the clear would bring records back.
+ * The first round is needed because the stamp must be higher than all earlier writes, whichever clock stamped them.
+ * Each member keeps the stamp as a tombstone and passes it on. Otherwise a replica that missed the clear would bring
+ * records back.
  *
- * All data members are asked, because views may differ on who is primary of a key. Each one deletes its records and
- * closes its running loads in one turn. So no load that began before brings a deleted value back. The reply has the
- * hash of the member's view. If the views differ, a member may have joined that must be asked too.
+ * The clear goes to all data members, because their views may disagree on the primary of a key. Each one deletes its
+ * records and closes its running loads in the same turn, so that an earlier load cannot restore a deleted value. Its
+ * reply carries its view hash. If that differs, a member may have joined that needs the clear too.
  *
- * A soft clear leaves no tombstone that could follow a key to its next primary. So all members must confirm it in one view.
+ * A soft clear leaves no tombstone that could follow a key to its next primary, so all members must confirm it in the
+ * same view.
  *
- * Not promised for `clear`:
+ * `clear` does not guarantee:
  * - that it reaches the other side of a split before the split has healed
- * - that a member which has just joined gives no old answer before it is asked
+ * - that a member which has just joined returns no old value before it receives the clear
  *
- * `keys` is weakly consistent: each partition is listed as it was when its page was made. A key that exists the whole
- * time is listed once, also while members join and leave. A key that comes or goes meanwhile may be listed or not.
+ * `keys` is weakly consistent: each partition is listed as it was when its page was built. A key that exists throughout
+ * is listed exactly once, even while members join and leave. A key that is added or removed meanwhile may or may not be
+ * listed.
  */
 import { unlessAborted, within } from '../../base/async.ts'
 import { MeshError, PartialError } from '../../base/errors.ts'
@@ -36,11 +39,17 @@ import { KEYS_PER_PAGE } from '../primary/scan-handler.ts'
 import { type AskDeps, askMember } from './ask-member.ts'
 import { listOf, type Names, noDataMember, overloaded, unexpected } from './call-errors.ts'
 
-/** So many members list their keys at once. A caller that stops early has asked no more than these for nothing. */
+/** Maximum number of members from which one round requests a page. It bounds the waste if a caller stops early. */
 const PAGES_AT_ONCE_MAX = 16
-/** For all listings of this member. A page takes some milliseconds, so hundreds at once would stall every member. */
+/**
+ * Maximum number of concurrent rounds, over all listings of this member. A page takes some milliseconds, so hundreds at
+ * once would stall every member.
+ */
 const ROUNDS_AT_ONCE_MAX = 4
-/** The rounds that run or wait. Each listing keeps a set of all its unseen partitions. */
+/**
+ * Maximum number of running and queued rounds. It bounds memory, because each listing keeps a set of its unseen
+ * partitions.
+ */
 const OPEN_ROUNDS_MAX = 1_024
 
 export interface ScatterGatherDeps extends AskDeps, Pick<Context, 'meshClock'> {
@@ -55,7 +64,7 @@ type DataMember = Pick<MemberRecord, 'id' | 'instanceId'>
 
 export class ScatterGather {
   readonly #deps: ScatterGatherDeps
-  /** The ends of the latest rounds. A new round waits for the first of them. */
+  /** One promise per slot, which resolves when its latest round has ended. A new round waits for the oldest of them. */
   readonly #roundEnds = Array.from({ length: ROUNDS_AT_ONCE_MAX }, () => Promise.resolve(true))
   #openRounds = 0
 
@@ -68,7 +77,7 @@ export class ScatterGather {
     const { clock, topology } = this.#deps
     const endMs = clock.monotonic() + timeoutMs
     const leftMs = (): number => endMs - clock.monotonic()
-    await this.#untilServed(definition, leftMs)
+    await this.#waitForDataMember(definition, leftMs)
     /** The view hash of each process when it confirmed. */
     const confirmed = new Map<string, number | undefined>()
     const isDone = (member: DataMember): boolean =>
@@ -77,21 +86,21 @@ export class ScatterGather {
       // The view hash must not lag behind the list of members.
       topology.applyView()
       if (topology.dataMembers().length === 0) throw allDeparted(definition, target)
-      const asked = topology.dataMembers().filter(member => !isDone(member))
-      if (asked.length === 0) return
+      const pending = topology.dataMembers().filter(member => !isDone(member))
+      if (pending.length === 0) return
       const clocks = await Promise.allSettled(
-        asked.map(member => this.#clearAt(member, definition, target, 0, leftMs() / 2))
+        pending.map(member => this.#clearAt(member, definition, target, 0, leftMs() / 2))
       )
       const stamp = this.#deps.meshClock.stamp()
       if (!target.soft) this.#announce({ ...target, namespace: definition.namespace, stamp })
       const results = await Promise.allSettled(
-        asked.map(member => this.#clearAt(member, definition, target, stamp, leftMs()))
+        pending.map(member => this.#clearAt(member, definition, target, stamp, leftMs()))
       )
-      const failures = asked.flatMap((member, i) => {
+      const failures = pending.flatMap((member, i) => {
         const result = results[i] as PromiseSettledResult<number | undefined>
-        // A member that has missed the first round may have old values above the stamp. So it is asked again.
-        const isWhole = result.status === 'fulfilled' && clocks[i]?.status === 'fulfilled'
-        if (isWhole) confirmed.set(processOf(member), result.value)
+        // A member that missed the first round may hold old values above the stamp, so both rounds are repeated for it.
+        const hasBothRounds = result.status === 'fulfilled' && clocks[i]?.status === 'fulfilled'
+        if (hasBothRounds) confirmed.set(processOf(member), result.value)
         else confirmed.delete(processOf(member))
         return result.status === 'rejected' ? [{ id: member.id, error: result.reason as Error }] : []
       })
@@ -101,7 +110,10 @@ export class ScatterGather {
     }
   }
 
-  /** This member may be primary of nothing and still hold records. The broadcast also reaches members without keys. */
+  /**
+   * Applies the tombstones locally, because this member may hold records without being a primary. Also broadcasts them,
+   * which reaches the members without keys.
+   */
   #announce(clear: Omit<MessageOf<'clear'>, 'type'>): void {
     for (const tombstone of tombstonesOf(clear, this.#deps)) {
       this.#deps.store.addRangeTombstone(tombstone)
@@ -109,8 +121,11 @@ export class ScatterGather {
     }
   }
 
-  /** Without a data member, nobody would keep the clear. The values may still be on disks, or behind a split. */
-  async #untilServed(definition: Definition, leftMs: () => number): Promise<void> {
+  /**
+   * Waits for a data member. Without one, no member would keep the tombstone, and the values may still be on disks or
+   * on the other side of a split.
+   */
+  async #waitForDataMember(definition: Definition, leftMs: () => number): Promise<void> {
     const { topology } = this.#deps
     while (topology.dataMembers().length === 0) {
       topology.checkOpen()
@@ -128,11 +143,11 @@ export class ScatterGather {
     timeoutMs: number
   ): Promise<number | undefined> {
     const { topology } = this.#deps
-    const isHere = (): boolean => topology.dataMembers().some(other => processOf(other) === processOf(member))
+    const isPresent = (): boolean => topology.dataMembers().some(other => processOf(other) === processOf(member))
     const answer = await askMember(this.#deps, {
       cache: definition,
       timeoutMs,
-      target: () => (isHere() ? member.id : null),
+      target: () => (isPresent() ? member.id : null),
       requestTo: () => ({ type: 'clear', namespace: definition.namespace, ...target, stamp })
     })
     if (answer === null) return undefined
@@ -141,22 +156,23 @@ export class ScatterGather {
     return answer.reply.viewHash
   }
 
-  /** Yields pages of encoded keys. Each page has `timeoutMs`. */
+  /** Yields pages of encoded keys. `timeoutMs` applies to each page separately. */
   async *pages(
     definition: Definition,
     prefix: string,
     timeoutMs: number,
     signal: AbortSignal | undefined
   ): AsyncGenerator<readonly string[], void, void> {
-    for (const unseen = partitionsFrom(0); unseen.size > 0; ) {
+    const unseen = partitionsFrom(0)
+    while (unseen.size > 0) {
       this.#deps.topology.checkServing()
       yield await unlessAborted(signal, () => this.#round(unseen, definition, prefix, timeoutMs))
     }
   }
 
   /**
-   * Lists whole partitions, from `first` on, until about one page of keys is found. The next call begins with `next`, at
-   * any member. At the end, `next` is 0.
+   * Lists whole partitions, from `first` on, until about one page of keys is found. `next` is the cursor for the next
+   * call, which any member can serve. It is 0 at the end.
    */
   async scan(
     definition: Definition,
@@ -179,7 +195,7 @@ export class ScatterGather {
     return { keys: listed().map(({ key }) => key), next }
   }
 
-  /** The wait for other rounds is a part of `timeoutMs`. */
+  /** Fetches the next pages as soon as a slot is free. The wait for the slot counts against `timeoutMs`. */
   #round(unseen: Set<number>, definition: Definition, prefix: string, timeoutMs: number): Promise<readonly string[]> {
     const { clock, topology } = this.#deps
     if (this.#openRounds >= OPEN_ROUNDS_MAX) return Promise.reject(overloaded(definition, topology.self))
@@ -191,13 +207,16 @@ export class ScatterGather {
       if (!isFree || leftMs <= 0) throw waitedTooLong(definition)
       return this.#nextPages(unseen, definition, prefix, leftMs)
     })
-    // This member answers its own requests at once. Without a pause, all waiting rounds would run in one turn.
+    // This member answers its own requests without I/O. Without a yield, all queued rounds would run in one turn.
     const nextTurn = () => new Promise<boolean>(resolve => clock.defer(() => resolve(true)))
     this.#roundEnds.push(Promise.allSettled([before, round]).then(nextTurn))
     return round.finally(() => this.#openRounds--)
   }
 
-  /** Asks the primaries of the first unseen partitions for a page each. The partitions of these pages leave `unseen`. */
+  /**
+   * Requests one page from each primary of the first unseen partitions, and removes the listed partitions from
+   * `unseen`.
+   */
   async #nextPages(
     unseen: Set<number>,
     definition: Definition,
@@ -214,7 +233,7 @@ export class ScatterGather {
     return (await Promise.all(pages)).flat()
   }
 
-  /** The keys of the primary of the partition `first`, from there on. */
+  /** Requests a page from the primary of the partition `first`. It lists that primary's partitions from `first` on. */
   async #page(
     unseen: Set<number>,
     first: number,
@@ -226,7 +245,7 @@ export class ScatterGather {
     const { namespace } = definition
     let partitions: readonly number[] = []
     const requestTo = (primary: PeerId): MessageOf<'keys'> => {
-      // The partitions that the page covers. Both members agree on them, because the page needs equal views.
+      // The partitions that the page may cover. Both members agree on them, because the request requires equal views.
       partitions = [...unseen].filter(partition => partition >= first && topology.primaryOf(partition) === primary)
       return { type: 'keys', namespace, prefix, viewHash: topology.viewHash(), partition: first }
     }
@@ -244,7 +263,7 @@ function partitionsFrom(first: number): Set<number> {
   return new Set(Array.from({ length: Math.max(0, PARTITIONS - first) }, (_, i) => first + i))
 }
 
-/** Identifies a process. A restarted member is another one. */
+/** Identifies a process, so that a restarted member counts as a new one. */
 function processOf({ id, instanceId }: DataMember): string {
   return `${id} ${instanceId}`
 }

@@ -1,7 +1,7 @@
 /**
  * Measures how long the current turn of the event loop has lasted, so that long work can yield.
  *
- * Node does not report the start of a turn. So the timer starts when it is first asked, and a deferred callback stops it.
+ * Node does not report the start of a turn, so the timer starts at its first use, and a deferred callback stops it.
  */
 import type { Clock } from '../../base/ports/runtime.ts'
 
@@ -24,7 +24,7 @@ export class TurnTimer {
     return this.#turn !== undefined
   }
 
-  /** If this turn has exceeded the limit, returns a promise for its end. All callers in one turn get the same promise. */
+  /** If this turn has exceeded the limit, returns a promise for its end, which all callers in the turn share. */
   endIfOverdue(): Promise<void> | undefined {
     const nowMs = this.#clock.monotonic()
     this.#turn ??= { beganMs: nowMs, end: this.#stopAfterTurn() }

@@ -1,17 +1,18 @@
 /**
- * `waitForBackups`: waits until backups have the writes that this member has sent. It asks each primary that has made such
- * writes since it last confirmed them.
+ * Implements `waitForBackups`, which waits until the backups have the writes that this member has sent. It tracks the
+ * primaries that have applied such writes, and requests a confirmation from each.
  *
- *   A makes a write ─▶ A is noted ─▶ ask A ─▶ A: k backups have it        ─▶ A is confirmed for k; with all, it is removed
- *                                          ├▶ A: fewer have it in time    ─▶ too few, and A stays noted
- *                                          └▶ A has departed or restarted ─▶ unknown, and reported once
- *   A leaves, and has handed all records over ─▶ the remaining members are noted instead
+ *   A applies a write ─▶ A is tracked ─▶ request ─▶ k backups have it           ─▶ confirmed for k; with all, untracked
+ *                                                ├▶ fewer have it in time       ─▶ too few, and A stays tracked
+ *                                                └▶ A has departed or restarted ─▶ unknown, and reported once
+ *   A leaves, and has handed over all records ─▶ the remaining members are tracked instead
  *
- * Each member waits for all its writes up to now, from all senders. One position in its order of copying is simpler to
- * wait for than single writes. A member that has lost a partition since still answers for its writes there.
+ * Each primary waits for all the writes that it has applied so far, from any sender, because one position in its
+ * replication order is simpler to wait for than individual writes. That includes writes to partitions that it has lost
+ * since.
  *
- * Not promised: anything about writes without a reply, or with an unknown outcome. Their callers were told so. A
- * lost member may have copied everything in time, but nobody here knows.
+ * Writes that got no reply or had an unknown outcome are not covered, and their callers have received an error. A lost
+ * member may have replicated everything in time, but this member cannot verify that.
  */
 import { BackupsError } from '../../base/errors.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
@@ -21,9 +22,9 @@ import type { Context } from '../../cluster/topology/context.ts'
 import { type AskDeps, askMember } from './ask-member.ts'
 import { isNoAnswer, listOf, type Names, unexpected } from './call-errors.ts'
 
-/** Departed members that one error names. */
+/** Maximum number of departed members that one error lists. */
 const NAMED_MAX = 16
-/** The time that the reply has to travel back, before this member stops waiting. */
+/** The primary's deadline is up to this much earlier than the caller's, so that its reply arrives in time. */
 const RETURN_MS_MAX = 200
 
 export type UnconfirmedWritesDeps = AskDeps & Pick<Context, 'meshClock'>
@@ -35,15 +36,18 @@ export interface AckCount {
 
 type Cache = Pick<CacheDefinition, 'name' | 'namespace' | 'backups'>
 
-/** A process that has made writes for this member. */
+/** A process that has applied writes for this member. */
 interface PrimaryProcess {
   readonly id: PeerId
   /** Undefined if the member had departed already. */
   readonly instanceId: number | undefined
-  /** Tells a `waitForBackups` that more writes came while it waited. */
+  /** A counter by which `waitForBackups` detects writes that were applied while it waited. */
   writes: number
   hasHandedOver: boolean
-  /** Its answer to a `waitForBackups` that covered all these writes. It serves each call that asks for no more backups. */
+  /**
+   * Its reply to a `waitForBackups` that covered all these writes. Later calls reuse it unless they require more
+   * backups.
+   */
   confirmed: { readonly askedFor: number; readonly answer: AckCount } | undefined
 }
 
@@ -53,14 +57,16 @@ function confirmedAnswer({ confirmed }: PrimaryProcess, wanted: number): AckCoun
 
 export class UnconfirmedWrites {
   readonly #deps: UnconfirmedWritesDeps
-  /** By cache, and then by member. A process that was restarted since has a name of its own. */
+  /**
+   * By namespace, and then by member id. If a member restarts, its earlier process moves to the key `id instanceId`.
+   */
   readonly #primaries = new Map<string, Map<string, PrimaryProcess>>()
 
   constructor(deps: UnconfirmedWritesDeps) {
     this.#deps = deps
   }
 
-  /** The member with this id has made a write for this member. */
+  /** Records that the member `id` has applied a write for this member. */
   wrote(namespace: string, id: PeerId): void {
     let primaries = this.#primaries.get(namespace)
     if (primaries === undefined) {
@@ -79,7 +85,7 @@ export class UnconfirmedWrites {
     if (primaries.size > MEMBERS_MAX) this.#forgetDeparted(primaries)
   }
 
-  /** The process has left, and the other members have all its records (replication.md P6). */
+  /** Called when a process has left, and has handed over all its records (replication.md P6). */
   handedOver(peer: Pick<PrimaryProcess, 'id' | 'instanceId'>): void {
     for (const [namespace, primaries] of this.#primaries) {
       const primary = primaries.get(peer.id)
@@ -91,8 +97,8 @@ export class UnconfirmedWrites {
   }
 
   /**
-   * The departed member with the fewest confirmed backups stays, which is enough to make the next `waitForBackups`
-   * fail.
+   * Bounds the map by dropping departed members. The one with the fewest confirmed backups stays, which is enough to
+   * make the next `waitForBackups` fail.
    */
   #forgetDeparted(primaries: Map<string, PrimaryProcess>): void {
     const departed = [...primaries].filter(([, primary]) => this.#hasDeparted(primary))
@@ -109,20 +115,22 @@ export class UnconfirmedWrites {
     const wanted = backupAcks === ACKS_ALL ? cache.backups : backupAcks
     const primaries = this.#primaries.get(cache.namespace)
     if (wanted === 0 || cache.backups === 0) return 0
-    if (primaries === undefined) return this.#possible(wanted)
+    if (primaries === undefined) return this.#capToMembers(wanted)
     const { clock } = this.#deps
     const endMs = clock.monotonic() + timeoutMs
-    const asked = [...primaries].map(([name, primary]) => [name, primary, primary.writes] as const)
+    const tracked = [...primaries].map(([name, primary]) => [name, primary, primary.writes] as const)
     const answerOf = async (primary: PrimaryProcess): Promise<AckCount | null> =>
-      confirmedAnswer(primary, wanted) ?? this.#ask(cache, primary, backupAcks, timeoutMs)
-    const answers = await Promise.all(asked.map(([, primary]) => answerOf(primary)))
-    // The members that have its records now were noted meanwhile, and nobody has asked them yet.
-    if (asked.some(([, primary]) => primary.hasHandedOver))
+      confirmedAnswer(primary, wanted) ?? this.#requestConfirmation(cache, primary, backupAcks, timeoutMs)
+    const answers = await Promise.all(tracked.map(([, primary]) => answerOf(primary)))
+    // A primary has handed over during the wait. Its successors are tracked now, and must confirm too.
+    if (tracked.some(([, primary]) => primary.hasHandedOver))
       return this.waitForBackups(cache, backupAcks, endMs - clock.monotonic())
-    const [lacking, departed]: [PeerId[], PeerId[]] = [[], []]
+    const lacking: PeerId[] = []
+    const departed: PeerId[] = []
     let acked = wanted
-    for (const [i, [name, primary, writes]] of asked.entries()) {
-      // Another `waitForBackups` may have confirmed and removed the primary meanwhile. Then its hand-over goes unnoticed.
+    for (const [i, [name, primary, writes]] of tracked.entries()) {
+      // A concurrent `waitForBackups` may have confirmed and removed the primary. Its handover then goes unnoticed, so
+      // use that confirmation.
       const answer = answers[i] ?? confirmedAnswer(primary, wanted) ?? null
       acked = Math.min(acked, answer?.acked ?? 0)
       if (answer === null) departed.push(primary.id)
@@ -134,22 +142,33 @@ export class UnconfirmedWrites {
       if (answer !== null && confirmedAnswer(primary, wanted) === undefined)
         primary.confirmed = { askedFor: wanted, answer }
       const hasAllBackups = wanted >= cache.backups || (answer !== null && answer.wanted < wanted)
-      // A departed member is reported once. The next `waitForBackups` does not ask about its writes.
+      // A departed member is reported only once. The next `waitForBackups` ignores its writes.
       if (answer === null || hasAllBackups) primaries.delete(name)
     }
     if (departed.length > 0)
       throw membersDeparted(this.#deps.topology, cache, { acked, wanted, missing: departed.slice(0, NAMED_MAX) })
     if (lacking.length > 0) throw notAllCopied(this.#deps.topology, cache, { acked, wanted, missing: lacking })
-    return this.#possible(acked)
+    return this.#capToMembers(acked)
   }
 
-  /** An earlier `waitForBackups` may have confirmed the writes with fewer backups, because there are no more members. */
-  #possible(backups: number): number {
+  /**
+   * Caps a count at the number of other data members. In a small mesh, an earlier `waitForBackups` may have confirmed
+   * the writes with fewer backups than requested.
+   */
+  #capToMembers(backups: number): number {
     return Math.min(backups, Math.max(0, this.#deps.topology.dataMembers().length - 1))
   }
 
-  /** Waits for a lost link to come back, because the process still has its writes. Null: it has departed. */
-  async #ask(cache: Cache, primary: PrimaryProcess, backupAcks: number, timeoutMs: number): Promise<AckCount | null> {
+  /**
+   * Requests a confirmation. If the link is lost, waits for it to return, because the process still has its writes.
+   * Resolves with null if the process has departed.
+   */
+  async #requestConfirmation(
+    cache: Cache,
+    primary: PrimaryProcess,
+    backupAcks: number,
+    timeoutMs: number
+  ): Promise<AckCount | null> {
     const answer = await askMember(this.#deps, {
       cache,
       timeoutMs,

@@ -1,10 +1,10 @@
 /**
- * Changes on their way to the primaries of their keys. Those that begin in one turn for one primary share a request,
- * because a request costs both sides more than a change in it.
+ * Batches changes by primary. Changes that start in the same turn for the same primary share a request, because a
+ * request costs both sides more than a change in it.
  *
  *   change ─▶ open request of its primary ─(end of the turn, or full)─▶ sent ─▶ replies, in one part or several
  *
- * Each change keeps its own write id and gets its own answer. So a change in a list is like one alone.
+ * Each change keeps its own write id and gets its own reply, so batching does not affect its semantics.
  */
 import type { PeerId } from '../../base/ports/transport.ts'
 import { CHANGES_MAX } from '../../cluster/rpc/change-messages.ts'
@@ -14,9 +14,12 @@ import type { ChangeAnswer, MessageOf, SignedChange } from '../../cluster/rpc/me
 import type { Context } from '../../cluster/topology/context.ts'
 import type { Claim, WriteLimiter } from './write-limiter.ts'
 
-/** Such a request still shares the data lane (`cluster/rpc/outbox.ts`). Smaller ones would make both sides wake up more often. */
+/**
+ * Maximum size of a batch. It still fits the data lane (`cluster/rpc/outbox.ts`), and smaller batches would wake both
+ * sides more often.
+ */
 const REQUEST_BYTES_MAX = 52 * 1024
-/** Deadlines so close together count as one. */
+/** Changes share a request only if their deadlines differ by at most this much. */
 const SAME_DEADLINE_MS = 5
 
 export type ChangeEnd = ChangeAnswer | MessageOf<'internalError'> | CallFailed
@@ -36,9 +39,9 @@ interface OpenRequest {
   readonly endMs: number
   readonly changes: SignedChange[]
   readonly claims: Claim[]
-  /** By the place of the change. Undefined once it has its answer. */
+  /** The callback of each change, by its index in `changes`. Undefined once it has been called. */
   readonly onEnds: (OnEnd | undefined)[]
-  /** Changes without an answer. */
+  /** The number of changes that still await their reply. */
   left: number
   bytes: number
 }
@@ -46,13 +49,13 @@ interface OpenRequest {
 export class WriteBatcher {
   readonly #deps: WriteBatcherDeps
   readonly #limiter: WriteLimiter
-  /** The requests of this turn. */
+  /** The batches that are still being filled. */
   readonly #open = new Map<PeerId, OpenRequest>()
 
   constructor(deps: WriteBatcherDeps, limiter: WriteLimiter) {
     this.#deps = deps
     this.#limiter = limiter
-    // A read must not pass a write that has begun, even if nobody has awaited the write.
+    // Flush before any other request to the peer. A read must not overtake an earlier write, even an unawaited one.
     deps.client.requesting.on(peer => {
       const open = this.#open.get(peer)
       if (open !== undefined) this.#send(open)
@@ -69,7 +72,8 @@ export class WriteBatcher {
     request.left++
     request.bytes += bytes
     const isFull = request.bytes >= REQUEST_BYTES_MAX || request.changes.length === CHANGES_MAX
-    // A request has one trace. Only write-behind needs it at the primary, for its call of `writer`.
+    // A request carries only one trace context, so a traced write-behind is sent at once. No other change needs its
+    // trace at the primary, where write-behind calls `writer`.
     if (isFull || (isBehind(change) && this.#deps.tracing.call.hasSubscribers)) this.#send(request)
   }
 
@@ -80,7 +84,7 @@ export class WriteBatcher {
     if (open !== undefined) this.#send(open)
     const request: OpenRequest = { peer, endMs, changes: [], claims: [], onEnds: [], left: 0, bytes: 0 }
     this.#open.set(peer, request)
-    // By then, all callers have begun that the replies of the last turn have woken.
+    // Flush in a microtask. By then, all callers that the last replies have woken have started their next writes.
     void Promise.resolve().then(() => this.#send(request))
     return request
   }
@@ -99,7 +103,7 @@ export class WriteBatcher {
     const onWaiting = (): void => {
       for (const claim of request.claims) this.#limiter.arrived(claim)
     }
-    // A member that says `waiting` has received the changes. It gets all the time that is left.
+    // A `waiting` reply shows that the primary has received the changes, and extends the timeout to the deadline.
     const terms = { timeoutMs, loadMs: leftMs - timeoutMs, latestMs: endMs, untilMs: endMs, onPart, onWaiting }
     client.begin(peer, { type: 'change', changes }, terms, result => {
       for (let place = 0; place < changes.length; place++) this.#end(request, place, result as ChangeEnd)

@@ -1,14 +1,14 @@
 /**
- * Limits the writes under way to each primary. The others wait here in order, so a burst is slowed down and does not
- * fail (requests.md Q11).
+ * Backpressure for writes: limits the writes in flight to each primary to a window. Further writes wait here in order,
+ * so that a burst slows down instead of failing (requests.md Q11).
  *
- *   write ─▶ its window has capacity, and no write waits ─▶ under way ─▶ it completes, and the oldest waiting write begins
- *         └▶ otherwise it waits ─▶ too many wait, or its time is up: it is refused
+ *   write ─▶ its window has capacity, and no queue ─▶ in flight ─▶ it completes, and the oldest waiting write starts
+ *         └▶ otherwise it waits ─▶ the queue is full, or the wait times out ─▶ refused
  *
- * Large writes have a window of their own, as they have a lane of their own. But a write follows a waiting write of its
- * key into any window. Otherwise a deleted value would come back:
+ * Large writes have their own window, because they use their own lane of the link. But if an earlier write of the same
+ * key is waiting, a write queues behind it, whichever window that is. Otherwise a deleted value could come back:
  *
- *   1. A `set` waits for A ─ A crashes ─ a `delete` finds the window of B empty, and is made ─ the `set` begins.
+ *   A `set` waits for A ─ A crashes ─ a `delete` finds the window of B empty, and is applied ─ the `set` starts.
  */
 import { inThisContext } from '../../base/async.ts'
 import { recordName } from '../../base/bytes.ts'
@@ -19,31 +19,41 @@ import { DeadlineEntry, DeadlineQueue } from '../../cluster/rpc/deadlines.ts'
 import { BULK_FROM_BYTES } from '../../cluster/rpc/outbox.ts'
 import type { RecordKey } from '../../store/scan.ts'
 
-const OPEN_MAX = 16_384
-/** Half of a lane, and half of all lanes together (`cluster/rpc/outbox.ts`). Replies and copies need the rest. */
-const OPEN_BYTES_MAX = 16 * 1024 ** 2
-const OPEN_BYTES_TOTAL_MAX = 64 * 1024 ** 2
-/** On a narrow link, a window shrinks to the bytes that arrive within this time. More would all arrive too late. */
-const UNDER_WAY_MS = 500
-/** A process with long turns looks like a narrow link. A lane carries about this much in one turn. */
-const OPEN_BYTES_MIN = 512 * 1024
-/** These two limits hold for all windows together. */
+const IN_FLIGHT_MAX = 16_384
+/**
+ * Maximum bytes in flight in one window, and in all windows: half of a lane, and half of all lanes together
+ * (`cluster/rpc/outbox.ts`). Replies and replication need the rest.
+ */
+const IN_FLIGHT_BYTES_MAX = 16 * 1024 ** 2
+const IN_FLIGHT_BYTES_TOTAL_MAX = 64 * 1024 ** 2
+/**
+ * On a slow link, a window shrinks to the bytes that arrive within this time. With more in flight, all would be late.
+ */
+const IN_FLIGHT_MS = 500
+/**
+ * The smallest window, about what a lane carries in one turn. It is needed because long turns look like a slow link.
+ */
+const WINDOW_BYTES_MIN = 512 * 1024
+/** Maximum number and bytes of waiting writes, over all windows. Further writes are refused. */
 const WAITING_MAX = 131_072
 const WAITING_BYTES_MAX = 256 * 1024 ** 2
 
 /** The capacity that a write needs. */
 export interface Claim {
   readonly window: Window
-  /** 0 once the primary has them. */
+  /** The bytes that count against the window. 0 once the primary has received the write. */
   bytes: number
-  /** When the write began, and the bytes of its window then. Undefined if they were few. */
+  /** When the write started, and the bytes in flight in its window then. Undefined if too few to estimate the speed. */
   began: { readonly atMs: number; readonly openBytes: number } | undefined
 }
 
 interface Window {
   readonly primary: PeerId
   readonly waiting: SequenceMap<WaitingWrite>
-  /** The number of waiting writes, and of those whose wait has ended in this turn. A new write must not pass them. */
+  /**
+   * The number of waiting writes, including those whose wait has ended but that have not started yet. A new write must
+   * not overtake them.
+   */
   late: number
   open: number
   openBytes: number
@@ -60,7 +70,7 @@ export class WriteLimiter {
   /** A window exists while it has open writes. */
   readonly #small = new Map<PeerId, Window>()
   readonly #large = new Map<PeerId, Window>()
-  /** The keys of the late writes, by their record names. */
+  /** The keys of the writes that `Window.late` counts, by record name. */
   readonly #lateKeys = new Map<string, { readonly window: Window; count: number }>()
   readonly #deadlines: DeadlineQueue<WaitingWrite>
   readonly #clock: Clock
@@ -78,20 +88,23 @@ export class WriteLimiter {
     return this.#lateKeys.size === 0 ? undefined : this.#lateKeys.get(recordName(namespace, key))?.window
   }
 
-  /** `primary` is undefined if it is no other member. Such a write mostly needs no capacity. */
+  /**
+   * `primary` is undefined if it is this member, or if there is none. Such a write needs no capacity, unless it has to
+   * queue behind an earlier write of its key.
+   */
   claim(name: RecordKey, primary: PeerId | undefined, bytes: number): Claim | undefined {
     const window = this.waitingIn(name) ?? (primary === undefined ? undefined : this.#windowOf(primary, bytes))
     return window && { window, bytes, began: undefined }
   }
 
-  /** False if the write must wait. */
+  /** Takes capacity for a write. Returns false if the write must wait. */
   take(claim: Claim): boolean {
     return claim.window.late === 0 && this.#takeCapacity(claim)
   }
 
   /**
-   * Waits after `take` has failed. With capacity, `onEnd` must begin the write at once. It runs in the caller's async
-   * context.
+   * Queues a write for which `take` has failed. `onEnd` runs in the caller's async context. If it gets capacity, it
+   * must start the write immediately.
    */
   wait({ namespace, key }: RecordKey, claim: Claim, waitMs: number, onEnd: (hasCapacity: boolean) => void): void {
     if (this.#deadlines.size >= WAITING_MAX || this.#waitingBytes >= WAITING_BYTES_MAX) return onEnd(false)
@@ -109,7 +122,10 @@ export class WriteLimiter {
     this.#beginWaiting(window)
   }
 
-  /** The primary has the write. It may wait there for a backup that hangs, but its bytes have left the link. */
+  /**
+   * Frees the bytes of a write that the primary has received. The write may still wait there for a slow backup, but it
+   * no longer occupies the link.
+   */
   arrived(claim: Claim): void {
     this.#resize(claim)
     claim.window.openBytes -= claim.bytes
@@ -127,22 +143,29 @@ export class WriteLimiter {
       if (windows.get(window.primary) === window) windows.delete(window.primary)
   }
 
-  /** Estimates the speed of the link: the bytes ahead of this write, divided by its time. A failed write counts too. */
+  /**
+   * Sizes the window by the speed of the link, estimated as the bytes in flight when this write started, divided by its
+   * duration. A failed write counts too.
+   */
   #resize({ window, began, bytes }: Claim): void {
     if (began === undefined || bytes === 0) return
     const bytesPerMs = began.openBytes / (this.#clock.monotonic() - began.atMs)
-    window.bytesMax = Math.min(Math.max(bytesPerMs * UNDER_WAY_MS, OPEN_BYTES_MIN), OPEN_BYTES_MAX)
+    window.bytesMax = Math.min(Math.max(bytesPerMs * IN_FLIGHT_MS, WINDOW_BYTES_MIN), IN_FLIGHT_BYTES_MAX)
   }
 
-  /** Beyond the total, each window keeps capacity for one request. So it never waits for the primaries of other windows. */
+  /**
+   * Once the total limit is reached, each window still admits one request, so that slow primaries cannot block writes
+   * to the others.
+   */
   #takeCapacity(claim: Claim): boolean {
     const { window, bytes } = claim
-    const bytesMax = this.#openBytes < OPEN_BYTES_TOTAL_MAX ? window.bytesMax : BULK_FROM_BYTES
-    if (window.open >= OPEN_MAX || window.openBytes >= bytesMax) return false
+    const bytesMax = this.#openBytes < IN_FLIGHT_BYTES_TOTAL_MAX ? window.bytesMax : BULK_FROM_BYTES
+    if (window.open >= IN_FLIGHT_MAX || window.openBytes >= bytesMax) return false
     window.open++
     window.openBytes += bytes
     this.#openBytes += bytes
-    if (window.openBytes >= OPEN_BYTES_MIN) claim.began = { atMs: this.#clock.monotonic(), openBytes: window.openBytes }
+    if (window.openBytes >= WINDOW_BYTES_MIN)
+      claim.began = { atMs: this.#clock.monotonic(), openBytes: window.openBytes }
     return true
   }
 
@@ -174,7 +197,7 @@ export class WriteLimiter {
     const windows = bytes > BULK_FROM_BYTES ? this.#large : this.#small
     let window = windows.get(primary)
     if (window === undefined) {
-      window = { primary, waiting: new SequenceMap(), late: 0, open: 0, openBytes: 0, bytesMax: OPEN_BYTES_MAX }
+      window = { primary, waiting: new SequenceMap(), late: 0, open: 0, openBytes: 0, bytesMax: IN_FLIGHT_BYTES_MAX }
       windows.set(primary, window)
     }
     return window

@@ -31,7 +31,7 @@ async function readFive(end: Reply | CallFailed, loader?: ManyRequest['loader'])
       onEnd(end)
     }
   } as unknown as RpcClient
-  const many = new BatchReader({
+  const batchReader = new BatchReader({
     clock,
     client,
     primary: fake(),
@@ -63,11 +63,11 @@ async function readFive(end: Reply | CallFailed, loader?: ManyRequest['loader'])
     keepsNear: true,
     nearFirstReader: fake({
       nearEntry: () => undefined,
-      asking: () => false,
+      beforeRequest: () => false,
       read: async ({ key }) => void alone.push(Number(key))
     })
   }
-  const found = await many.read(ask)
+  const found = await batchReader.read(ask)
   const codes = found.map(one => (one !== undefined && 'error' in one ? (one.error as { code: string }).code : one))
   return { codes, alone }
 }
