@@ -1,17 +1,18 @@
 /**
- * The circuit breaker of one cache, at its coordinator: whether the origin gets calls now. It does not look at a clock,
- * because each method gets the time.
+ * The circuit breaker of one cache, which stops calls to a failing origin. It runs at the permit coordinator, and has
+ * no clock: the current time is an argument.
  *
- *   closed ─ enough calls fail within 10 s ─▶ open ─ its time is over ─▶ half-open: one probe
+ *   closed ─ enough calls fail within 10 s ─▶ open ─ the timeout ends ─▶ half-open: one probe
  *     ▲                                        ▲                            │       │
  *     └───────────── the probe succeeds ───────┼────────────────────────────┘       │
  *                                              └─ the probe fails: twice as long ───┘
  *
- * Enough means at least `failures`, and at least half of all calls. So a single failed call does not open it, nor do a
- * few bad rows in a busy cache. An aborted probe shows nothing, and the next one decides.
+ * The breaker opens when at least `failures` calls, and at least half of all calls, have failed. Neither a single
+ * failure nor a few bad rows in a busy cache open it. An aborted probe is inconclusive, so the next call becomes the
+ * probe.
  */
 
-/** How a call of the origin ended. `aborted` says nothing about the origin. */
+/** How a call of the origin ended. `aborted` counts as neither a success nor a failure. */
 export type CallOutcome = 'ok' | 'failed' | 'aborted'
 
 export interface BreakerTerms {
@@ -23,13 +24,16 @@ export interface BreakerTerms {
 const RECENT_SECONDS = 10
 /** The breaker stays open for at most this many times `breakerOpenMs`. */
 const OPEN_FACTOR_MAX = 10
-/** A member that is refused during a probe asks again after this time. Nothing else tells it that the probe has succeeded. */
+/**
+ * The retry delay for a member that is refused during a probe. It has to poll, because it is not notified when the
+ * probe succeeds.
+ */
 const PROBE_RETRY_MS = 100
 
 export class CircuitBreaker {
-  /** The results of the last ten seconds. */
+  /** The outcomes of the last ten seconds, in buckets of one second. */
   #recent: { readonly second: number; oks: number; failures: number }[] = []
-  /** The length of the present pause; 0 if the breaker is closed. */
+  /** The length of the current open period; 0 if the breaker is closed. */
   #openForMs = 0
   #retryAtMs = 0
   #isProbing = false
@@ -41,7 +45,7 @@ export class CircuitBreaker {
     return this.#isProbing ? Math.min(breakerOpenMs, PROBE_RETRY_MS) : 0
   }
 
-  /** A call begins. Returns true if it is the probe. */
+  /** Records the start of a call. Returns true if it is the probe. */
   callBegins(): boolean {
     this.#isProbing = this.#openForMs > 0
     return this.#isProbing

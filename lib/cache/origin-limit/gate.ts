@@ -1,11 +1,11 @@
 /**
- * The gates to the origin: before this member calls the origin of a cache, it asks here. Each cache has a gate with a
- * queue. The permits limit the calls of the whole mesh (`permits.ts`).
+ * Admission control for this member's calls of the origin. Each cache has a gate, at which calls queue until they may
+ * run. The limit for the whole mesh is enforced by permits (`permits.ts`).
  *
  *   call ─▶ breaker open? ─ yes ─▶ refuse('open')
  *            └─ space in the queue? ─ no ─▶ refuse('full')
  *                └─ wait ─┬▶ no permit is needed, or one comes ─▶ begin
- *                         ├▶ `loadTimeout` is over             ─▶ refuse('late')
+ *                         ├▶ `loadTimeout` expires             ─▶ refuse('late')
  *                         └▶ the breaker opens                 ─▶ refuse('open')
  */
 
@@ -19,22 +19,22 @@ import type { CallOutcome } from './circuit-breaker.ts'
 import type { OriginPermits, PermitAnswer } from './permits.ts'
 
 /**
- * Calls of one cache that wait in one member: as many as a process may have callers (`cache/client/read-coalescer.ts`). A healthy origin
- * serves each of them in the end, and `loadTimeout` limits the wait.
+ * Maximum number of queued calls per cache, equal to the limit on waiting callers (`cache/client/read-coalescer.ts`).
+ * It can be this high because a healthy origin serves them all eventually, and `loadTimeout` limits the wait.
  */
 const QUEUED_MAX = 262_144
 
 export type GateRefusal = 'full' | 'late' | 'open'
-/** No caller waits for a refresh. */
+/** `user` calls have a waiting caller, and go first. `refresh` calls run in the background. */
 export type Urgency = 'user' | 'refresh'
 
-/** A call that runs. `over` resolves when it has settled or timed out. */
+/** A running call of the origin. `over` resolves when it has settled or timed out. */
 export interface OriginCall {
   readonly over: Promise<'ok' | 'failed'>
   abort(): void
 }
 
-/** Exactly one of the two is called, once, if the call is not aborted before. */
+/** Exactly one of the two methods is called, once, unless the call is aborted first. */
 interface GatedWork {
   begin(): OriginCall
   refuse(why: GateRefusal, retryAfterMs: number): void
@@ -42,9 +42,12 @@ interface GatedWork {
 
 /** A call that waits at the gate or runs. */
 export interface GatedCall {
-  /** A call that loses its users keeps its place until its turn comes, because the next user of a popular key comes soon. */
+  /**
+   * A call that is demoted to `refresh` keeps its place until it reaches the head of the queue, because a popular key
+   * soon has another caller.
+   */
   setUrgency(urgency: Urgency): void
-  /** The call keeps its permit until it has completed, because the origin is busy until then. */
+  /** An aborted call keeps its permit until it has completed, because the origin is busy until then. */
   abort(): void
 }
 
@@ -62,14 +65,14 @@ interface GateDeps extends Pick<Runtime, 'clock' | 'stats'> {
 
 export class OriginGates {
   readonly #deps: GateDeps
-  /** One for each cache that this member has declared or uses by name, at most. */
+  /** By namespace. Bounded by the caches that this member has declared or uses by name. */
   readonly #gates = new Map<string, Gate>()
 
   constructor(deps: GateDeps) {
     this.#deps = deps
   }
 
-  /** Makes a call of the origin as soon as that is possible. */
+  /** Queues a call of the origin, and starts it as soon as the limits allow. */
   call(definition: CacheDefinition, urgency: Urgency, work: GatedWork): GatedCall {
     const gate = getOrMake(this.#gates, definition.namespace, () => new Gate(this.#deps, definition))
     gate.definition = definition
@@ -89,7 +92,7 @@ export class OriginGates {
     return this.#sum(gate => (gate.retryAfterMs > 0 ? 1 : 0))
   }
 
-  /** Calls of origins that run here. */
+  /** The number of origin calls running in this member, over all caches. */
   get running(): number {
     return this.#sum(gate => gate.running)
   }
@@ -105,7 +108,7 @@ interface QueuedCall {
   /** Its place in the order of arrival. */
   number: number
   urgency: Urgency
-  /** Calls the origin in a moment, and calls `end` when that is over. */
+  /** Starts the call of the origin, and calls `end` when it has completed. */
   readonly start: (end: (outcome: CallOutcome) => void) => void
   readonly refuse: GatedWork['refuse']
   cancelTimer: Cancel
@@ -113,19 +116,19 @@ interface QueuedCall {
 
 type Permit = Extract<PermitAnswer, { end: unknown }>
 
-/** The calls of one cache: first those for users, then refreshes, each in the order of arrival. */
+/** The gate of one cache. It has two FIFO queues, and serves user calls before refreshes. */
 class Gate {
   definition: CacheDefinition
   readonly #deps: GateDeps
-  // A `Set` finds its first entry by passing over all deleted ones. That is slow for a long queue.
+  // Not a `Set`, which scans past all deleted entries to find its first one. That is slow for a long queue.
   readonly #users = new SequenceMap<QueuedCall>()
   readonly #refreshes = new SequenceMap<QueuedCall>()
   #arrivals = 0
   running = 0
   /** Calls that run without a permit. */
   #unpermitted = 0
-  /** Questions for a permit under way. */
-  #asked = 0
+  /** The number of permit requests in flight. */
+  #permitRequests = 0
   #retryAtMs = 0
 
   constructor(deps: GateDeps, definition: CacheDefinition) {
@@ -144,14 +147,14 @@ class Gate {
   call(urgency: Urgency, { begin, refuse }: GatedWork): GatedCall {
     let running: OriginCall | undefined
     let isAborted = false
-    // The end of another call may start this one, and that call has another async context.
+    // This call may be started by the completion of another one, so bind it to its own async context.
     const start = inThisContext<(outcome: CallOutcome) => void>(end => {
       if (isAborted) return end('aborted')
       running = begin()
       void running.over.then(outcome => end(isAborted ? 'aborted' : outcome))
     })
     const call: QueuedCall = { number: 0, urgency, start, refuse, cancelTimer: () => {} }
-    this.#enter(call, urgency)
+    this.#enqueue(call, urgency)
     return {
       setUrgency: next => {
         call.urgency = next
@@ -165,22 +168,25 @@ class Gate {
     }
   }
 
-  #enter(call: QueuedCall, urgency: Urgency): void {
+  #enqueue(call: QueuedCall, urgency: Urgency): void {
     if (this.retryAfterMs > 0) return this.#refuse(call, 'open')
     if (!this.#hasCapacityFor(urgency)) return this.#refuse(call, 'full')
     const lane = this.#laneOf(urgency)
     this.#append(call, lane)
-    this.#goOn()
-    if (lane.get(call.number) !== undefined) this.#limitWait(call)
+    this.#dispatch()
+    if (lane.get(call.number) !== undefined) this.#startQueueTimeout(call)
   }
 
-  /** A user that has just come must not be refused because the call has waited long as a refresh. */
+  /**
+   * Moves a refresh to the user queue. Its timeout restarts, so that the new caller is not refused for the time that
+   * the call has waited as a refresh.
+   */
   #promote(call: QueuedCall): void {
     this.#append(call, this.#users)
-    this.#limitWait(call)
+    this.#startQueueTimeout(call)
   }
 
-  #limitWait(call: QueuedCall): void {
+  #startQueueTimeout(call: QueuedCall): void {
     call.cancelTimer()
     call.cancelTimer = this.#deps.clock.after(this.definition.loadTimeoutMs, () => {
       if (this.#remove(call)) this.#refuse(call, 'late')
@@ -196,21 +202,23 @@ class Gate {
     lane.set(call.number, call)
   }
 
-  /** Refreshes leave half of the queue to users. */
+  /** Refreshes may fill only half of the queue, which reserves the rest for user calls. */
   #hasCapacityFor(urgency: Urgency): boolean {
     return this.queued < (urgency === 'user' ? QUEUED_MAX : QUEUED_MAX / 2)
   }
 
-  /** Starts the calls that need no permit, and asks for permits for the others. */
-  #goOn(): void {
+  /** Starts the calls that need no permit, and requests permits for the others. */
+  #dispatch(): void {
     const canAsk = this.#deps.permits.canAsk(this.definition)
     this.#startWithoutPermits(canAsk)
     if (!canAsk) return
-    const lacking = Math.min(this.queued, this.definition.loadConcurrency) - this.#asked
-    for (let i = 0; i < lacking; i++) this.#ask()
+    const lacking = Math.min(this.queued, this.definition.loadConcurrency) - this.#permitRequests
+    for (let i = 0; i < lacking; i++) this.#requestPermit()
   }
 
-  /** If the coordinator does not answer, this member makes an even share of the calls. At least one runs then. */
+  /**
+   * While the coordinator is unavailable, this member runs its even share of `loadConcurrency`, and at least one call.
+   */
   #startWithoutPermits(canAsk: boolean): void {
     const { permits } = this.#deps
     const permitted = this.running - this.#unpermitted
@@ -218,17 +226,17 @@ class Gate {
     while (this.queued > 0 && this.#unpermitted < max) this.#startNext(undefined)
   }
 
-  #ask(): void {
-    this.#asked++
+  #requestPermit(): void {
+    this.#permitRequests++
     const onAnswer = (answer: PermitAnswer): void => {
-      this.#asked--
-      // The end of a call leads to the next question.
+      this.#permitRequests--
+      // No immediate retry if the coordinator is unreachable: the next call that completes dispatches again.
       if (answer === 'unreachable') this.#startWithoutPermits(false)
-      else if (answer === 'late') this.#goOn()
+      else if (answer === 'late') this.#dispatch()
       else if ('end' in answer) this.#startNext(answer)
-      else this.#breakerIsOpen(answer.retryAfterMs)
+      else this.#onBreakerOpen(answer.retryAfterMs)
     }
-    this.#deps.permits.ask(this.definition, onAnswer, () => this.#goOn())
+    this.#deps.permits.ask(this.definition, onAnswer, () => this.#dispatch())
   }
 
   #startNext(permit: Permit | undefined): void {
@@ -241,11 +249,11 @@ class Gate {
       this.running--
       if (permit === undefined) this.#unpermitted--
       else permit.end(outcome)
-      this.#goOn()
+      this.#dispatch()
     })
   }
 
-  #breakerIsOpen(retryAfterMs: number): void {
+  #onBreakerOpen(retryAfterMs: number): void {
     this.#retryAtMs = this.#deps.clock.monotonic() + retryAfterMs
     for (let call = this.#takeFirst(); call !== undefined; call = this.#takeFirst()) this.#refuse(call, 'open')
   }

@@ -1,17 +1,18 @@
 /**
- * The permits to call the origin of a cache, for the whole mesh (loads.md F9). One member hands them out, the
- * coordinator. It is the primary of a key that no application can write, so no election is needed.
+ * A distributed semaphore that limits the calls of a cache's origin in the whole mesh (loads.md F9). One member, the
+ * coordinator, grants the permits. It is the primary of a reserved key, so no election is needed.
  *
- *   askPermit ─▶ breaker open? ─ yes ─▶ refused, with the time until the next try
- *                 └─ no ─▶ a permit is free? ─ no ─▶ wait in line
- *                           └─ yes ─▶ permit ─▶ the member calls the origin ─ permitOver ─▶ the next in line
+ *   askPermit ─▶ breaker open? ─ yes ─▶ refused, with the time until the next retry
+ *                 └─ no ─▶ a permit is free? ─ no ─▶ wait in the queue
+ *                           └─ yes ─▶ permit ─▶ the member calls the origin ─ permitOver ─▶ the next in the queue
  *
- * A permit is also released when the link of its holder closes, and when the call must be over. So nothing has to be
- * counted again after a crash. A new coordinator knows no permits of the one before. There may be more calls than
- * `loadConcurrency` until those have completed.
+ * A permit is also released when the link to its holder closes, or after twice `loadTimeout`, so a crash needs no
+ * recovery. A new coordinator starts without the permits of its predecessor, so `loadConcurrency` may be exceeded until
+ * those calls have completed.
  *
- * A few calls need no permit: a quarter of all is divided among the members. So most loads wait for no other member.
- * With a circuit breaker, each call needs one, because its end tells the coordinator how the origin is.
+ * A quarter of `loadConcurrency` is divided among the members and needs no permit, so that most loads do not wait for
+ * another member. With a circuit breaker, every call needs a permit, because the coordinator learns the outcome of a
+ * call when its permit is returned.
  */
 
 import { LRUCache } from 'lru-cache'
@@ -27,16 +28,22 @@ import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts
 import type { Context } from '../../cluster/topology/context.ts'
 import { type CallOutcome, CircuitBreaker } from './circuit-breaker.ts'
 
-/** No encoded key begins like this, so no application can write it. */
+/** The key whose primary is the coordinator. No encoded key begins like this, so no application can write it. */
 export const COORDINATOR_KEY = 'guard'
-/** Caches that one member coordinates. Each version counts, so the one that was not used for longest makes room. */
+/**
+ * Maximum number of namespaces that one member coordinates. Each version of a cache is one, so the least recently used
+ * is evicted.
+ */
 const NAMESPACES_MAX = 4_096
-/** One call in so many needs no permit. */
-const FREE_PART = 4
+/** `loadConcurrency` divided by this is the number of calls in the mesh that need no permit. */
+const FREE_DIVISOR = 4
 
 type PermitTerms = Pick<MessageOf<'askPermit'>, 'loadConcurrency' | 'breakerFailures' | 'breakerOpenMs' | 'lifeMs'>
 
-/** The right to call the origin once, or why there is none. `late`: the question is outdated, so ask again. */
+/**
+ * A permit for one call of the origin, or the reason why there is none. `late`: the request has expired or the
+ * coordinator has changed, so retry.
+ */
 export type PermitAnswer =
   | { readonly end: (outcome: CallOutcome) => void }
   | { readonly retryAfterMs: number }
@@ -50,21 +57,21 @@ export type OriginPermitsDeps = Pick<
 
 export class OriginPermits {
   readonly #deps: OriginPermitsDeps
-  /** The caches whose permits this member hands out, or has handed out before. */
+  /** The caches that this member coordinates, or has coordinated before. */
   readonly #coordinated = new LRUCache<string, PermitCoordinator>({ maxSize: NAMESPACES_MAX, sizeCalculation: () => 1 })
 
   constructor(deps: OriginPermitsDeps) {
     this.#deps = deps
     deps.server.handle('askPermit', (peer, request, respond) => this.#serve(peer, request, respond))
-    deps.links.listen(['permitOver'], (peer, notice) => this.#over(peer, notice))
+    deps.links.listen(['permitOver'], (peer, notice) => this.#release(peer, notice))
   }
 
-  /** The calls that need no permit in this member. */
+  /** The number of concurrent calls that this member may run without a permit. */
   freeCalls(definition: CacheDefinition): number {
     return freeCalls(definition, this.#deps.topology.members().length)
   }
 
-  /** The calls that this member may make while the coordinator does not answer. */
+  /** The number of concurrent calls that this member may run while the coordinator is unavailable. */
   evenShare({ loadConcurrency }: CacheDefinition): number {
     return Math.max(1, Math.floor(loadConcurrency / Math.max(1, this.#deps.topology.members().length)))
   }
@@ -75,7 +82,9 @@ export class OriginPermits {
     return coordinator !== undefined && (coordinator === topology.self || topology.isHealthy(coordinator))
   }
 
-  /** `onSilent` is called if the coordinator seems to be dead. Its answer may still come. */
+  /**
+   * Requests a permit. `onSilent` is called if the coordinator seems to be dead, although its reply may still arrive.
+   */
   ask(definition: CacheDefinition, onAnswer: (answer: PermitAnswer) => void, onSilent: () => void): void {
     const { self, client, topology } = this.#deps
     const { namespace, loadConcurrency, breakerFailures, breakerOpenMs, loadTimeoutMs } = definition
@@ -83,34 +92,39 @@ export class OriginPermits {
     const coordinator = coordinatorNow()
     const terms = { loadConcurrency, breakerFailures, breakerOpenMs, lifeMs: 2 * loadTimeoutMs }
     const request = { type: 'askPermit', namespace, ...terms } as const
-    const answered = (reply: Reply | CallFailed): void => {
+    const onReply = (reply: Reply | CallFailed): void => {
       if (reply.type !== 'permit') return onAnswer(reply.type === 'timeout' ? 'late' : 'unreachable')
       const { permit, retryAfterMs } = reply
       if (permit === 0) return onAnswer(retryAfterMs === 0 ? 'late' : { retryAfterMs })
       const end = (outcome: CallOutcome): void =>
         this.#end(coordinator, { type: 'permitOver', namespace, permit, outcome })
       if (coordinator === coordinatorNow()) return onAnswer({ end })
-      // The coordinator has changed. Permits of the old one would come on top of those of the new one.
+      // The coordinator has changed. Return the permit, which would otherwise add to those of the new coordinator.
       end('aborted')
       onAnswer('late')
     }
     const onSlow = (why: Slowness): void => {
       if (why === 'silent') onSilent()
     }
-    // The coordinator ends an old question when the next permit is free. A timeout here must come later. Otherwise a
-    // permit crosses the `cancel`, and is lost for twice `loadTimeout`.
+    // The coordinator refuses an expired request when the next permit is free, and this timeout must fire later than
+    // that. Otherwise a permit could cross the `cancel` on the wire, and be lost for twice `loadTimeout`.
     const loadMs = 2 * terms.lifeMs
-    if (coordinator === self) this.#serve(self, request, reply => reply.type !== 'waiting' && answered(reply))
-    else client.begin(coordinator, request, { timeoutMs: loadTimeoutMs, loadMs, onSlow }, answered)
+    if (coordinator === self) {
+      this.#serve(self, request, reply => {
+        if (reply.type !== 'waiting') onReply(reply)
+      })
+    } else {
+      client.begin(coordinator, request, { timeoutMs: loadTimeoutMs, loadMs, onSlow }, onReply)
+    }
   }
 
   linkDown(peer: PeerId): void {
-    // A free permit may lead to another question, which changes the order.
+    // Iterate over a copy: a released permit may trigger another request, which reorders the LRU cache.
     for (const coordinator of [...this.#coordinated.values()]) coordinator.holderLost(peer)
   }
 
   #end(coordinator: PeerId, notice: MessageOf<'permitOver'>): void {
-    if (coordinator === this.#deps.self) this.#over(coordinator, notice)
+    if (coordinator === this.#deps.self) this.#release(coordinator, notice)
     else this.#deps.outbox.post(coordinator, 0, notice)
   }
 
@@ -118,16 +132,16 @@ export class OriginPermits {
     return getOrMake(this.#coordinated, namespace, () => new PermitCoordinator(this.#deps)).ask(peer, terms, respond)
   }
 
-  #over(peer: PeerId, { namespace, permit, outcome }: MessageOf<'permitOver'>): void {
+  #release(peer: PeerId, { namespace, permit, outcome }: MessageOf<'permitOver'>): void {
     this.#coordinated.get(namespace)?.over(peer, permit, outcome)
   }
 }
 
 function freeCalls({ loadConcurrency, breakerFailures }: PermitTerms | CacheDefinition, members: number): number {
-  return breakerFailures > 0 ? 0 : Math.floor(loadConcurrency / FREE_PART / Math.max(1, members))
+  return breakerFailures > 0 ? 0 : Math.floor(loadConcurrency / FREE_DIVISOR / Math.max(1, members))
 }
 
-/** The number of a permit has 32 bits in messages, and 0 is a refusal. */
+/** The next permit number. It wraps around at 32 bits, its size in messages, and skips 0, which means a refusal. */
 export function permitAfter(last: number): number {
   return (last % (2 ** 32 - 1)) + 1
 }
@@ -144,18 +158,18 @@ interface HeldPermit {
   readonly isProbe: boolean
 }
 
-/** The permits of one cache, in the member that hands them out. */
+/** Grants the permits of one cache, in the order of the requests, and keeps its circuit breaker. */
 class PermitCoordinator {
   readonly #deps: Pick<OriginPermitsDeps, 'clock' | 'stats' | 'topology'>
   readonly #breaker = new CircuitBreaker()
   readonly #held = new HighChurnMap<number, HeldPermit>()
-  /** Each member asks for `loadConcurrency` permits at most. */
-  readonly #line = new SequenceMap<PermitRequest>()
+  /** Bounded, because each member has at most `loadConcurrency` requests in flight. */
+  readonly #queue = new SequenceMap<PermitRequest>()
   #arrivals = 0
-  /** During a deploy the options may differ. The latest count. */
+  /** Members may have different options during a deploy. Those of the latest request apply. */
   #terms: PermitTerms = { loadConcurrency: 0, breakerFailures: 0, breakerOpenMs: 0, lifeMs: 0 }
   #lastPermit = 0
-  #isHandingOut = false
+  #isGranting = false
 
   constructor(deps: Pick<OriginPermitsDeps, 'clock' | 'stats' | 'topology'>) {
     this.#deps = deps
@@ -165,10 +179,10 @@ class PermitCoordinator {
     this.#terms = terms
     const loadTimeoutMs = terms.lifeMs / 2
     const number = ++this.#arrivals
-    this.#line.set(number, { peer, respond, untilMs: this.#deps.clock.monotonic() + loadTimeoutMs })
-    this.#handOut()
-    if (this.#line.get(number) !== undefined) respond({ type: 'waiting' })
-    return () => this.#line.delete(number)
+    this.#queue.set(number, { peer, respond, untilMs: this.#deps.clock.monotonic() + loadTimeoutMs })
+    this.#grantPermits()
+    if (this.#queue.get(number) !== undefined) respond({ type: 'waiting' })
+    return () => this.#queue.delete(number)
   }
 
   over(peer: PeerId, permit: number, outcome: CallOutcome): void {
@@ -178,7 +192,7 @@ class PermitCoordinator {
     held.cancelTimer()
     const nowMs = this.#deps.clock.monotonic()
     if (this.#breaker.callEnded(outcome, held.isProbe, this.#terms, nowMs)) this.#deps.stats.breakersOpenedTotal++
-    this.#handOut()
+    this.#grantPermits()
   }
 
   holderLost(peer: PeerId): void {
@@ -186,37 +200,41 @@ class PermitCoordinator {
       if (this.#held.get(permit)?.peer === peer) this.over(peer, permit, 'aborted')
   }
 
-  /** This member may give a permit back inside the loop. A nested loop for each one would overflow the stack. */
-  #handOut(): void {
-    if (this.#isHandingOut) return
-    this.#isHandingOut = true
+  /**
+   * Guards against reentry. This member may return a permit synchronously inside the loop, and recursing for each one
+   * would overflow the stack.
+   */
+  #grantPermits(): void {
+    if (this.#isGranting) return
+    this.#isGranting = true
     try {
-      this.#serveLine()
+      this.#serveQueue()
     } finally {
-      this.#isHandingOut = false
+      this.#isGranting = false
     }
   }
 
-  #serveLine(): void {
+  #serveQueue(): void {
     const nowMs = this.#deps.clock.monotonic()
     const members = this.#deps.topology.members().length
     const permits = Math.max(1, this.#terms.loadConcurrency - members * freeCalls(this.#terms, members))
-    for (let number = this.#line.first; number !== undefined; number = this.#line.first) {
+    for (let number = this.#queue.first; number !== undefined; number = this.#queue.first) {
       const retryAfterMs = this.#breaker.retryAfterMs(this.#terms, nowMs)
       if (retryAfterMs === 0 && this.#held.size >= permits) return
-      const asking = this.#line.get(number) as PermitRequest
-      this.#line.delete(number)
+      const request = this.#queue.get(number) as PermitRequest
+      this.#queue.delete(number)
       let permit = 0
-      // The call behind a question waits only for `loadTimeout`. With a longer line, a single call would never get a permit.
-      if (retryAfterMs === 0 && nowMs <= asking.untilMs) {
+      // Refuse an expired request, because its call has waited only for `loadTimeout`. If such requests were granted, a
+      // long queue would make every permit late, and a single call would never get one.
+      if (retryAfterMs === 0 && nowMs <= request.untilMs) {
         permit = permitAfter(this.#lastPermit)
         this.#lastPermit = permit
         const isProbe = this.#breaker.callBegins()
-        // The message about the end of a call can be lost.
-        const cancelTimer = this.#deps.clock.after(this.#terms.lifeMs, () => this.over(asking.peer, permit, 'aborted'))
-        this.#held.set(permit, { peer: asking.peer, cancelTimer, isProbe })
+        // The permit expires by itself, because `permitOver` can be lost.
+        const cancelTimer = this.#deps.clock.after(this.#terms.lifeMs, () => this.over(request.peer, permit, 'aborted'))
+        this.#held.set(permit, { peer: request.peer, cancelTimer, isProbe })
       }
-      asking.respond({ type: 'permit', permit, retryAfterMs })
+      request.respond({ type: 'permit', permit, retryAfterMs })
     }
   }
 }

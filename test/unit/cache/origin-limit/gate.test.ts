@@ -14,7 +14,7 @@ let events: string[]
 let canAsk: boolean
 let freeCalls: number
 /** Questions for a permit that the coordinator has not answered yet. */
-let questions: { readonly answer: (answer: PermitAnswer) => void; readonly silent: () => void }[]
+let permitRequests: { readonly answer: (answer: PermitAnswer) => void; readonly silent: () => void }[]
 
 function declare(options: Partial<CacheOptions<never, never>> = {}): void {
   definition = cacheDefinition('c', { ttl: '1h', loadConcurrency: 2, ...options })
@@ -26,14 +26,14 @@ beforeEach(() => {
   events = []
   canAsk = true
   freeCalls = 0
-  questions = []
+  permitRequests = []
   declare()
   const permits = {
     canAsk: () => canAsk,
     freeCalls: () => freeCalls,
     evenShare: () => 1,
     ask: (_: CacheDefinition, answer: (answer: PermitAnswer) => void, silent: () => void) => {
-      questions.push({ answer, silent })
+      permitRequests.push({ answer, silent })
     }
   }
   gates = new OriginGates({ clock, stats, permits })
@@ -68,7 +68,7 @@ async function settled(): Promise<void> {
 }
 
 function answer(reply: PermitAnswer = { end: outcome => events.push(`permit ${outcome}`) }): Promise<void> {
-  questions.shift()?.answer(reply)
+  permitRequests.shift()?.answer(reply)
   return settled()
 }
 
@@ -80,9 +80,9 @@ describe('a gate', () => {
     call('c')
     call('d')
     await settled()
-    expect([events, questions.length]).toEqual([['a'], 2])
+    expect([events, permitRequests.length]).toEqual([['a'], 2])
     await first.end('ok')
-    expect([events, questions.length]).toEqual([['a', 'b'], 2])
+    expect([events, permitRequests.length]).toEqual([['a', 'b'], 2])
     await answer()
     expect(events).toEqual(['a', 'b', 'c'])
     expect(gates.state(definition.namespace)).toEqual({ running: 2, queued: 1, retryAfterMs: 0 })
@@ -178,14 +178,14 @@ describe('a gate', () => {
     const first = call('a')
     call('b')
     canAsk = false
-    questions[0]?.silent()
+    permitRequests[0]?.silent()
     await settled()
     expect(events).toEqual(['a'])
     await answer('unreachable')
     await answer('unreachable')
     expect(events).toEqual(['a'])
     await first.end('ok')
-    expect([events, questions]).toEqual([['a', 'b'], []])
+    expect([events, permitRequests]).toEqual([['a', 'b'], []])
   })
 
   it('has an empty state for a cache without loads', () => {
