@@ -1,6 +1,6 @@
 /**
- * The lower half of a member: its clocks, the way to other members, and who they are. The result is the context that
- * every other module gets.
+ * Builds the lower half of a member: its clocks, its links and RPC, and the membership. The result is the context that
+ * every other module receives.
  */
 
 import type { MeshSettings } from '../api/mesh-options.ts'

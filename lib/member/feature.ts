@@ -15,52 +15,57 @@ import type { Store } from '../store/store.ts'
 export interface Feature {
   /** Carries out calls of the application. */
   readonly calls?: Partial<FeatureCalls>
-  /** Makes or refuses changes at the primary. */
+  /** Applies or refuses changes at the primary. */
   readonly changes?: ChangeRules
   /** Decides whether, when and from where a key is loaded. */
   readonly loads?: Partial<LoadRules>
   /** Keeps changes in the store until it has passed them on. */
   readonly changeFeed?: ChangeFeed
-  /** Takes part in the life of the member. */
+  /** Hooks into the start and the shutdown of the member. */
   readonly lifecycle?: Lifecycle
 }
 
-/** The steps of a member, in their order. Each step runs for one feature after the other. */
+/** The lifecycle hooks of a member, in the order in which they run. Each hook runs for one feature after the other. */
 export interface Lifecycle {
   /**
-   * The member has joined, and takes its partitions after this. The result is its placement id, if it has brought
-   * records back.
+   * Runs after the member has joined, and before it takes its partitions. Resolves with its placement id if the feature
+   * has restored records.
    */
   joined?(): Promise<string | undefined>
-  /** The member has taken its partitions, and is ready after this. */
+  /** Runs after the member has taken its partitions, and before it becomes ready. */
   serving?(): Promise<void>
-  /** The partitions hear of the view after this. */
+  /** Runs when the view has changed, before the replicator is notified. */
   viewChanged?(view: View): void
-  /** Partitions have other primaries, and have begun to move. This member was primary of the `lost` ones. */
+  /**
+   * Runs when partitions have new primaries, and have begun to move. This member was the primary of the `lost` ones.
+   */
   tableChanged?(lost: readonly number[]): void
-  /** False while no member may take another weight (replication.md P5). */
+  /** False while changes of weight must wait, for any member (replication.md P5). */
   allowsWeight?(): boolean
   gauges?(): Partial<Gauges>
   report?(): Partial<MemberStats>
-  /** The feature has work of unknown length that would be lost. Then `leave` takes its longest default deadline. */
+  /**
+   * True if the feature has work of unknown duration that would be lost. `leave` then uses its longest default
+   * deadline.
+   */
   needsTime?(): boolean
   /** The member begins to leave, and still serves. */
   leaving?(deadlineMs: number): void
-  /** The member waits no longer for the calls that were running when it began to leave. */
+  /** Runs when the member stops waiting for the calls that were running when it began to leave. */
   callsEnded?(): void
   /** The feature has work that no other member will finish. A member that leaves keeps its partitions meanwhile. */
   needsPrimary?(): boolean
   /** The last moment at which the member can change its keys. */
   resigning?(): void
-  /** The member confirms no more writes, and gives its records away after this. */
+  /** Runs after the member has stopped confirming writes, and before it hands over its records. */
   resigned?(): Promise<void>
   /** The feature has work left. A member that leaves waits for it until its deadline, and a script does not exit. */
   isBusy?(): boolean
-  /** The member closes its links after this. */
+  /** Runs before the member closes its links. */
   stop?(): void
 }
 
-/** The points of one member. The modules of the core get them while they are empty, and features fill them later. */
+/** The extension points of one member. The core modules receive them empty, and the features fill them afterwards. */
 export class ExtensionPoints {
   readonly calls: FeatureCalls = { ...NO_CALLS }
   readonly changeRules: ChangeRules[] = []

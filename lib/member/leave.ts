@@ -1,15 +1,15 @@
 /**
- * The steps of a member that leaves, until it has said goodbye (replication.md P5 and P6).
+ * The graceful shutdown of a member, up to its goodbye message (replication.md P5 and P6).
  *
- *   copies for the next primaries ─▶ resign ─▶ finish the open calls ─▶ hand the records over ─▶ goodbye
+ *   replicate to the next primaries ─▶ resign ─▶ finish the open calls ─▶ hand over the records ─▶ goodbye
  *
- * Each step ends at its part of the deadline. Features take part through `Life` (`feature.ts`).
+ * Each step may use only its share of the deadline. Features take part through `Lifecycle` (`feature.ts`).
  */
 import { waitUntil } from '../base/async.ts'
 import type { LeaveResult, Rebalanced } from '../base/observe/stats.ts'
 import type { Modules } from './build-member.ts'
 
-/** A default deadline moves, so that the answers to the goodbye have this time. */
+/** Minimum wait for the replies to the goodbye. A default deadline is extended to allow for it. */
 const GOODBYE_MS_MIN = 1_000
 
 export interface LeaveTime {
@@ -26,8 +26,8 @@ export async function leaveMesh(modules: Modules, { deadlineMs, extraMs }: Leave
 }
 
 /**
- * The last step of a client whose process exits without `leave`. A client has no port that could refuse a connection, so
- * only its goodbye saves writes from waiting for its leases (near-cache.md N3).
+ * The shutdown of a client whose process exits without `leave`. A client does not listen, so peers cannot detect its
+ * exit by a refused connection. Without a goodbye, writes would wait for its read leases to expire (near-cache.md N3).
  *
  * The goodbye must be the first write to each socket. TLS defers all others to the next turn, which never comes.
  */
@@ -55,18 +55,19 @@ async function resign(modules: Modules, deadlineMs: number): Promise<Rebalanced>
   for (const lifecycle of lifecycles) lifecycle.leaving?.(deadlineMs)
   membership.planWeight(0)
   const hasOthers = topology.dataMembers().length > 1
-  // Without a weight, this member has no keys to move. It would only wait for the copies of a newcomer.
+  // A member without weight has no keys to move, and would only wait for the transfers to a newcomer.
   if (hasOthers && membership.self.weight > 0) await replicator.prepare(0, untilMs - deadlineMs / 2)
-  // If all members leave, one that waited would become primary of everything (replication.md P5).
-  const mayGoOn = (): boolean => haveCallsEnded() || (hasOthers && topology.nextTable().ids.length === 0)
-  if (!mayGoOn()) await waitUntil(clock, untilMs - deadlineMs / 2, mayGoOn)
+  // If all members are leaving, do not wait: this one would become the primary of everything (replication.md P5).
+  const mayProceed = (): boolean => haveCallsEnded() || (hasOthers && topology.nextTable().ids.length === 0)
+  if (!mayProceed()) await waitUntil(clock, untilMs - deadlineMs / 2, mayProceed)
   for (const lifecycle of lifecycles) lifecycle.callsEnded?.()
   const mayResign = (): boolean => topology.hasSuccessor() && !lifecycles.some(lifecycle => lifecycle.needsPrimary?.())
   if (!mayResign()) await waitUntil(clock, untilMs - deadlineMs / 5, mayResign)
   for (const lifecycle of lifecycles) lifecycle.resigning?.()
   const held = replicator.held()
   if (settings.weight > 0) {
-    // Until all members know of this, a clear may reach this one neither from its caller nor from a primary.
+    // Stop serving near copies. Until all members have seen the resignation, a clear may reach this member neither from
+    // its caller nor from a primary.
     near.stop()
     membership.resign()
   }
@@ -87,11 +88,11 @@ async function finishCalls({ clock, client, singleFlight, leasedLoadRunner }: Mo
 async function handOver(modules: Modules, untilMs: number, extraMs: number, held: Rebalanced): Promise<LeaveResult> {
   const { clock, store, membership, replicator, links, gates, readCoalescer, near } = modules
   await replicator.handOver(untilMs, extraMs, held)
-  // Other members count the origin calls of this one only while it is linked. So these calls must complete first.
+  // The coordinator releases this member's permits when its link closes, so its origin calls must complete first.
   if (links.peers().length > 0) await waitUntil(clock, untilMs, () => gates.running === 0)
   // No new work comes, because other members are primary now.
   await waitUntil(clock, untilMs, () => !isBusy(modules) && !readCoalescer.isHandingOut)
-  // The last member may have got a successor meanwhile.
+  // If this was the last member, a successor may have joined meanwhile.
   const remaining = await replicator.handOver(untilMs, extraMs, held)
   const hasHandedOver = store.size === 0
   const leftMs = untilMs - clock.monotonic()

@@ -1,12 +1,13 @@
 /**
- * Warns the operator if half of the members or more depart at once without goodbye, and tells how it ended.
+ * Warns the operator if at least half of the members disappear at once without a goodbye, and reports the outcome when
+ * they return.
  *
- * In a split, both sides take writes. When it heals, one of two writes of a key is lost. No call fails, so only these
- * warnings leave a trace.
+ * During a split, both sides accept writes. When it heals, a key that was written on both sides loses one of the
+ * writes. No call fails, so these warnings are the only trace.
  *
  *   members are lost ─ 5 s ─▶ half are still missing: warning … some are back ─ 5 s ─▶ the writes that are lost
  *
- * An ordinary day gives no warning:
+ * Routine events cause no warning:
  *
  * - One process has exited, even in a mesh of two. If it is only silent, it may be on the other side of a split.
  * - A deploy kills one process after the other. New ones take their places.
@@ -25,7 +26,7 @@ const TOGETHER_MS = 5_000
 /** Both sides meet within this time, and have compared their records soon after. */
 const SETTLE_MS = 5_000
 const NAMES_MAX = 5
-/** Further writes are not counted. */
+/** Maximum number of lost writes that are counted. */
 const WRITES_MAX = 10_000
 
 export type SplitWarningDeps = Pick<
@@ -51,7 +52,7 @@ export class SplitWarning {
   readonly #deps: SplitWarningDeps
   #loss: Loss | undefined
   #reunion: Reunion | undefined
-  /** The operator knows that these are missing. */
+  /** The members that the last warning reported as missing. */
   #missing: ReadonlySet<PeerId> = new Set()
 
   constructor(deps: SplitWarningDeps) {
@@ -69,36 +70,41 @@ export class SplitWarning {
   viewChanged(changes: ViewChanges): void {
     const departed = withKeys(changes.departed)
     const lost = withKeys(changes.lost)
-    if (lost.length > 0) this.#loss ??= this.#begin(departed.length)
+    if (lost.length > 0) this.#loss ??= this.#beginLoss(departed.length)
     if (this.#loss !== undefined) this.#loss.members -= departed.length - lost.length
     for (const record of lost) this.#loss?.lost.set(record.id, record)
     const returned = withKeys(changes.returned).length
-    if (returned > 0) this.#reunion ??= this.#meet()
+    if (returned > 0) this.#reunion ??= this.#beginReunion()
     if (this.#reunion !== undefined) this.#reunion.members += returned
   }
 
-  /** Both sides have written a key of this member, and this write has lost. Several members may tell of the same one. */
+  /**
+   * Counts a write to a key of this member that lost against the other side. Several members may report the same one.
+   */
   #writeLost({ namespace, partition, stamp }: StoredRecord): void {
     if (this.#reunion === undefined || this.#reunion.writes.size >= WRITES_MAX) return
     this.#reunion.writes.add(`${partition} ${stamp}`)
     this.#reunion.caches.add(cacheNameOf(namespace))
   }
 
-  #begin(departed: number): Loss {
+  #beginLoss(departed: number): Loss {
     const { topology, membership } = this.#deps
     // Further members may be about to be lost.
     const isAnySilent = (): boolean => topology.isAnySilent()
-    this.#whenSettled(TOGETHER_MS, isAnySilent, () => this.#judge())
+    this.#whenSettled(TOGETHER_MS, isAnySilent, () => this.#reportLoss())
     return { members: withKeys(membership.view.present()).length + departed, lost: new Map() }
   }
 
-  /** Only a member that serves waits longer. One that has left hears nobody, so its timer would repeat for ever. */
+  /**
+   * Calls `then` after `ms`, and repeats the wait while `isPending`. Only a serving member repeats it: to one that has
+   * left, all peers are silent, so its timer would never stop.
+   */
   #whenSettled(ms: number, isPending: () => boolean, then: () => void): void {
     const { clock } = this.#deps
     clock.after(ms, () => (this.#isServing && isPending() ? this.#whenSettled(ms, isPending, then) : then()))
   }
 
-  #judge(): void {
+  #reportLoss(): void {
     const { throttledLog, membership } = this.#deps
     const { view, peers } = membership
     const { members, lost } = this.#loss as Loss
@@ -127,13 +133,13 @@ export class SplitWarning {
       : 'If the network is broken, both sides take writes, and later only the last write of each key stays. With the option minMembers, the smaller side refuses calls instead.'
   }
 
-  #meet(): Reunion {
+  #beginReunion(): Reunion {
     const isSyncing = (): boolean => this.#deps.replicator.syncing > 0
-    this.#whenSettled(SETTLE_MS, isSyncing, () => this.#tell())
+    this.#whenSettled(SETTLE_MS, isSyncing, () => this.#reportReunion())
     return { members: 0, writes: new Set(), caches: new Set() }
   }
 
-  #tell(): void {
+  #reportReunion(): void {
     const { throttledLog, membership } = this.#deps
     const { members, writes, caches } = this.#reunion as Reunion
     this.#reunion = undefined

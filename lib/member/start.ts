@@ -1,21 +1,24 @@
 /**
- * The steps of a member that starts, until it can serve.
+ * The startup of a member, up to the point at which it can serve.
  *
- *   listen ─▶ find the others ─▶ features bring records back ─▶ get copies ─▶ take the partitions
+ *   listen ─▶ discover the others ─▶ features restore records ─▶ receive copies ─▶ take the partitions
  *
  * The application waits only a moment for the last two steps. Until they complete, the other members answer for it.
  */
 import { pause, waitUntil } from '../base/async.ts'
 import type { Modules } from './build-member.ts'
 
-/** `start` waits this long for copies of the records that this member will have. After that, the application goes on. */
+/**
+ * Maximum time that `start` waits for copies of this member's future records. The transfer then continues in the
+ * background.
+ */
 const COPY_MS_MAX = 1_000
-/** The same for a member that comes back with its records. The others may have newer ones. */
+/** The same limit for a member that has restored its records, because the others may have newer ones. */
 const RETURN_MS_MAX = 10_000
 /** A newcomer takes its partitions after this time, even if copies are missing. */
 const WEIGHTLESS_MS_MAX = 10 * 60_000
 
-/** Resolves with the placement id of this member, if it has brought records back. */
+/** Resolves with the placement id of this member, if it has restored records. */
 export async function joinMesh({
   transport,
   links,
@@ -33,7 +36,7 @@ export async function joinMesh({
 
 export async function beginToServe(modules: Modules, placementId: string | undefined): Promise<void> {
   const { clock, log, lifecycles } = modules
-  // After the pause, nobody waits for the copies any more, so an error would be lost.
+  // Log errors here, because nothing awaits this promise once the pause has ended.
   const taking = takeWeight(modules, placementId).catch((err: unknown) =>
     log.error({ err }, 'This member could not take its keys, and the others keep them. Restart it.')
   )
@@ -41,7 +44,7 @@ export async function beginToServe(modules: Modules, placementId: string | undef
   for (const lifecycle of lifecycles) await lifecycle.serving?.()
 }
 
-/** This member gets copies first, and partitions after that. Then they can answer at once. */
+/** Receives copies of the records before taking their partitions, so that it can serve them immediately. */
 async function takeWeight(
   { clock, settings, replicator, membership }: Modules,
   placementId: string | undefined
@@ -50,7 +53,8 @@ async function takeWeight(
   if (weight === 0) return
   await replicator.prepare(weight, clock.monotonic() + WEIGHTLESS_MS_MAX, placementId !== undefined)
   membership.takeWeight(weight, placementId)
-  // All others come back too, and until then a read would have to load what they bring.
+  // The other members may be restarting too. Until the partitions have synced, a read would have to load values that
+  // they are restoring.
   if (placementId !== undefined)
     await waitUntil(clock, clock.monotonic() + RETURN_MS_MAX, () => replicator.syncing === 0)
 }

@@ -1,12 +1,12 @@
 /**
- * Warns the operator if reads and writes wait in vain for one peer again and again. The peer stays a member on a full or
- * lossy network, so no other warning comes. A read with a loader does not even fail.
+ * Warns the operator if reads and writes to one peer keep timing out. On a saturated or lossy network, the peer stays a
+ * member, so no other warning is logged, and reads with a loader do not even fail.
  */
 import { LRUCache } from 'lru-cache'
 import type { PeerId } from '../base/ports/transport.ts'
 import type { Context } from '../cluster/topology/context.ts'
 
-/** The warning comes when this many seconds of the last minute had a timeout. A lost member counts as dead sooner. */
+/** The warning requires a timeout in this many seconds of the last minute. A lost member is declared dead sooner. */
 const SECONDS_MIN = 10
 const QUIET_MS = 600_000
 const PEERS_MAX = 1_024
