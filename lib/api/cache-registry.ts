@@ -23,7 +23,7 @@ import { type CachedFunction, type CachedOptions, cachedFunction } from './calls
 import { invalidateTags } from './calls/clears.ts'
 import { CounterHandle } from './counter.ts'
 
-/** A bare number below 1,000 is suspicious in these options. In a timeout it is not. */
+/** Options in which a bare number below 1,000 is probably a mistake. In a timeout, such a number is plausible. */
 const LIFETIMES = ['ttl', 'negativeTtl', 'staleWhileRevalidate', 'staleIfError'] as const
 
 const NO_USAGE = recordOf(STORE_STATS, () => 0)
@@ -81,7 +81,9 @@ export class CacheRegistry {
     return cache
   }
 
-  /** The metrics of all caches that are declared here or have had records here, by name. A thread with keys declares none. */
+  /**
+   * The metrics of all caches that are declared here or have had records here, by name. A data thread declares none.
+   */
   stats(): { [name: string]: CacheStats } {
     const { store } = this.#deps
     const all = new Map([...this.#byName].map(([name, cache]) => [name, { ...cache.stats(), ...NO_USAGE }]))
@@ -89,7 +91,7 @@ export class CacheRegistry {
       const name = cacheNameOf(namespace)
       const usage = store.usageOf(namespace)
       if (usage.records + usage.evictions === 0) continue
-      // All versions count together. Otherwise the evictions would fall in a deploy.
+      // Sum over all versions. Otherwise counters such as the evictions would decrease during a deploy.
       const sum = all.get(name) ?? new CacheCounters().stats({ hasLoader: false, ...NO_USAGE })
       all.set(name, { ...sum, ...recordOf(STORE_STATS, stat => sum[stat] + usage[stat]) })
     }

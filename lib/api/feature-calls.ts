@@ -15,7 +15,7 @@ import type { KeyFilter } from './key-filter.ts'
 import type { Topic } from './topic.ts'
 
 export interface FeatureCalls {
-  /** Makes a write of a cache with a `writer`, in the origin and in the cache. */
+  /** Applies a write to both the origin and the cache, for a cache with a `writer`. */
   writeWithOrigin<W extends StorableWrite>(
     definition: CacheDefinition,
     write: W,

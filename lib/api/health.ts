@@ -1,4 +1,4 @@
-/** Whether a process with a mesh is well, for the probes of an orchestrator and for people. */
+/** The health checks of a member, for the probes of an orchestrator and for operators. */
 import type { Gauges } from '../base/observe/stats.ts'
 
 const DISK_LAG_MS_MAX = 5_000
@@ -79,7 +79,7 @@ export function healthOf(facts: HealthFacts): Health {
         dataMembers > 1 && partitionsWithoutBackup > 0,
         'Some of its values do not have all their backups yet. The backups follow within seconds.'
       ],
-      // A member that leaves is soon no primary, so the other rules miss its records.
+      // A leaving member soon stops being a primary, so the other rules would miss its records.
       [state === 'leaving' && records > 0, `It leaves, and has not handed over ${records} records yet.`],
       [originWritesPending > 0, `${originWritesPending} written values still wait for the database.`]
     ])

@@ -46,7 +46,7 @@ export interface KeyFilter<K extends Key = string> {
 /** A gigabit in the whole mesh, 128 MiB: more than a hundred million keys at 1 %. */
 export const BITS_MAX = 2 ** 30
 
-/** The bits of a filter for so many keys that lets through this share of all others. */
+/** The size in bits of a Bloom filter for this number of keys and this false positive rate. */
 export function bitsFor(keys: number, falsePositives: number): number {
   return Math.ceil((-keys * Math.log2(falsePositives)) / Math.LN2)
 }

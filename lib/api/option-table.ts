@@ -9,7 +9,7 @@ import { checkNames } from './validate.ts'
 export interface Option<Given, Checked, Context = never> {
   /** The value if the option is missing or undefined. */
   readonly default: Given
-  /** Returns the option under the names of the inside, or throws an error that says what was expected. */
+  /** Returns the option under its internal names, or throws an error that states what was expected. */
   check(given: unknown, what: string, context: Context): Checked
 }
 

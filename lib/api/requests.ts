@@ -56,7 +56,7 @@ export function writeOf(
   }
 }
 
-/** The same write after a wait, which has brought its `expiresAt` nearer. */
+/** Updates a write that has been delayed, because less time is now left until its `expiresAt`. */
 export function delayedWrite(
   definition: CacheDefinition,
   write: ChangeOf<'write'>,
@@ -106,7 +106,9 @@ export function touchOf(
   }
 }
 
-/** A delete waits for all backups. One that missed it would return the value after it has become primary (deletes.md T1). */
+/**
+ * A delete waits for all backups, because one that missed it would return the value after a failover (deletes.md T1).
+ */
 export function removeOf(
   definition: CacheDefinition,
   key: Key,
@@ -214,7 +216,7 @@ export function checkSeesRows({ name, load, writer }: CacheDefinition, call: str
 /** The limits of a call without a timeout and without a signal. */
 const NO_LIMITS: WaitLimits = { signal: undefined, timeoutMs: undefined, beganMs: 0 }
 
-/** The limits of a call that begins now. A call without a timeout does not pay for a look at the clock. */
+/** The limits of a call that begins now. A call without a timeout skips reading the clock. */
 export function waitLimitsOf(options: CallOptions | undefined, clock: Pick<Clock, 'monotonic'>): WaitLimits {
   if (options === undefined) return NO_LIMITS
   const timeoutMs = callTimeoutMs(options)

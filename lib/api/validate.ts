@@ -108,7 +108,9 @@ export function checkText(value: unknown, what: string, advice: string): string 
   )
 }
 
-/** Names are sent in messages and shown in reports. So they must be short and printable, and UTF-8 must not change them. */
+/**
+ * Names appear in messages and reports, so they must be short and printable, and survive a round trip through UTF-8.
+ */
 export function isName(value: unknown): value is string {
   if (typeof value !== 'string' || value === '' || /\p{Cc}/u.test(value)) return false
   return value.isWellFormed() && Buffer.byteLength(value) <= NAME_BYTES_MAX

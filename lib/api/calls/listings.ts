@@ -1,4 +1,7 @@
-/** The calls that list a cache: `keys`, `entries` and `size`. They get their keys in pages (`cache/client/scatter-gather.ts`). */
+/**
+ * The calls that list a cache: `keys`, `entries` and `size`. They get their keys in pages
+ * (`cache/client/scatter-gather.ts`).
+ */
 import { decodeKey, type Key } from '../../base/codec/keys.ts'
 
 export type Pages = AsyncIterable<readonly string[]>

@@ -1,6 +1,6 @@
 /**
- * The reads of one cache, from a key to its decoded value. A read looks for a near entry, then into the store of this
- * member, and then asks the mesh.
+ * The reads of one cache, from a key to its decoded value. A read tries the near cache, then the local store, and then
+ * sends a request to the mesh.
  *
  * Each caller gets its own copy of a value, even in the process that loaded it. So a caller that changes its copy does
  * not affect others. Only frozen values are shared.
@@ -57,8 +57,8 @@ export class CacheReader {
   }
 
   /**
-   * Without `readOptions`, a missing key is loaded as `get` does it. This is no async function, because its frame would take half
-   * the time of a near read. So it may throw.
+   * Without `readOptions`, a missing key is loaded as in `get`. This may throw synchronously: it is not an async
+   * function, whose frame would take half the time of a near read.
    */
   value(
     definition: CacheDefinition,
@@ -112,7 +112,7 @@ export class CacheReader {
     const maxBytes = options?.maxBytes
     const budget = new ValueBudget(maxBytes === undefined ? undefined : byteCount(maxBytes, `maxBytes of ${name}`))
     const { signal, timeoutMs, beganMs } = waitLimitsOf(options, this.#deps.clock)
-    // The values of `entries` and `hasMany` would push out the popular ones.
+    // `entries` and `hasMany` keep no near copies, which would evict the popular ones.
     const keepsNear = name === 'getMany' || name === 'getOrSetMany'
     const from = options?.from
     const nearFirstReader = this.#nearFirstReader
@@ -148,7 +148,7 @@ export class CacheReader {
 
   readonly entryOf: Decode<Entry<unknown> | undefined> = (definition, key, answer) => {
     if (answer === undefined || answer.negative) return undefined
-    // They lie in the memory that `decodeAnswer` releases.
+    // Decode the tags first, because they lie in the memory that `decodeAnswer` releases.
     const tags = decodeTags(answer.tags)
     return {
       value: decodeAnswer(definition, key, answer),

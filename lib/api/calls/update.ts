@@ -5,11 +5,12 @@
  *      ▲                    │ another write came first
  *      └─ queue or pause ◀──┘
  *
- * Only one of many callers succeeds in each round. So after a conflict, the updates of a key in this process take turns,
- * and new ones join them. Updates that write nothing can run together, so the first of them closes the queue to new ones.
+ * Only one of several concurrent callers succeeds in each round. After a conflict, the updates of that key in this
+ * process therefore queue, and new ones join the queue. Updates that write nothing can run concurrently, so the first
+ * such update closes the queue to new ones.
  *
- * Other processes may still come first. The pauses grow and are random, because otherwise the same callers would collide
- * again. After 32 tries the call fails, because a key with so many callers needs another design.
+ * Conflicts with other processes remain possible. Retries use exponential backoff with jitter, so that the same callers
+ * do not collide again. After 32 attempts the call fails, because such a contended key needs another design.
  */
 import { awaited, orAborted, pause, unlessAborted, within } from '../../base/async.ts'
 import type { Key } from '../../base/codec/keys.ts'
@@ -21,10 +22,13 @@ import type { CallOptions } from '../call-options.ts'
 
 const TRIES_MAX = 32
 const PAUSE_MS_MAX = 100
-/** `fn` may hang. After this time, the next update begins all the same. */
+/** Maximum time that one update holds up the queue, because `fn` may hang. */
 const TURN_MS_MAX = 5_000
 const QUEUED_MS_MAX = 30_000
-/** An update keeps a quarter of its timeout for its try, up to this time. Otherwise a long queue would make all tries fail. */
+/**
+ * An update reserves a quarter of its timeout, up to this time, for its own attempt. Otherwise a long queue would make
+ * all attempts fail.
+ */
 const TRY_RESERVE_MS_MAX = 250
 const QUEUED_MAX = 16_384
 
@@ -86,7 +90,7 @@ class QueuedUpdate {
     const done = new Promise<void>(resolve => {
       this.#onDone = resolve
     })
-    // An update that gives up early keeps its place. Otherwise the next one would pass all before it.
+    // An update that gives up early keeps its place. Otherwise its successor would overtake all earlier updates.
     waiting.end = Promise.resolve(before).then(async () => {
       await within(clock, Math.max(0, Math.min(TURN_MS_MAX, endMs - clock.monotonic())), done)
       if (--waiting.count === 0) byKey.delete(encodedKey)
@@ -125,7 +129,7 @@ async function tryUntilWritten(
     signal?.throwIfAborted()
     const turn = place.take(clock, tries > 0, endMs)
     if (turn !== undefined) await awaited(untilTurn(clock, turn, cache, leftMs()))
-    // The second try comes without a pause, because one conflict is seldom followed by another.
+    // The first retry needs no pause, because a conflict is seldom followed by another.
     if (tries > 1) await awaited(pause(clock, random.float() * Math.min(2 ** tries, PAUSE_MS_MAX)))
     if (endMs !== undefined && clock.monotonic() >= endMs) throw tooSlow(cache)
     const entry = await steps.read({ signal, timeoutMs, beganMs })

@@ -10,15 +10,16 @@ import type { Runtime } from '../../cluster/rpc/runtime.ts'
 import type { Topology } from '../../cluster/topology/topology.ts'
 import { checkIterable } from '../call-options.ts'
 
-/** Keys that are checked or loaded at the same time. */
+/** Maximum number of keys that one call checks or loads at the same time. */
 const AT_ONCE_MAX = 64
-/** The calls of one cache have equal shares of so many keys, and at least one each. */
+/** The same limit for all `warm` calls of one cache together. Each gets an equal share, and at least one key. */
 const ALL_AT_ONCE_MAX = 256
 const PROGRESS_EVERY_MS = 100
 const DEFAULT_RATE = 1_000
 /**
- * Late timers are made up for. A longer stall is not, because the origin would get all missed keys at once. The calls of
- * one cache share this time. Otherwise each long turn would cause the next one.
+ * Maximum delay that the rate limiter catches up on. It covers late timers but not a longer stall, after which the
+ * origin would get all missed keys at once. The calls of one cache share this time. Otherwise each long turn would
+ * cause the next one.
  */
 const CATCH_UP_MS_MAX = 100
 
@@ -42,7 +43,7 @@ export interface WarmUpTerms {
   readonly rate: number
   /** Further loads would only wait for the origin, and fail if that takes long. */
   readonly loadsMax: number
-  /** The calls of this cache that are under way, this one included. */
+  /** The number of running `warm` calls of this cache, including this one. */
   readonly calls: () => number
   readonly signal: AbortSignal | undefined
   /** Returns true if the key was loaded, and false if it needed no load. */

@@ -1,6 +1,6 @@
 /**
- * The writes of one cache, from a key and its value to the reply of the primary. A cache with a `writer` writes the origin
- * too (`sendWrite`).
+ * The writes of one cache, from a key and its value to the reply of the primary. A cache with a `writer` also writes to
+ * the origin (`sendWrite`).
  */
 import { awaited } from '../../base/async.ts'
 import { decodeKey, type Key } from '../../base/codec/keys.ts'
@@ -51,7 +51,7 @@ export class CacheWriter {
     this.#deps = deps
   }
 
-  /** This is no async function, because that would make each call slower. So it may throw. */
+  /** This may throw synchronously: it is not an async function, which would slow down every call. */
   set(definition: CacheDefinition, key: Key, value: unknown, options: SetOptions | undefined): Promise<Version> {
     const write = writeOf(definition, key, value, withRemainingTtl(options, this.#deps.clock))
     const isTraced = this.#deps.tracing.set.hasSubscribers
@@ -74,7 +74,7 @@ export class CacheWriter {
     for (const each of writes) lastOf.set(each.write.key, each)
     return this.#tracedMany('set', lastOf.size, async () => {
       const begin = ({ write, setOptions }: (typeof writes)[number]): Written | Promise<Written> => {
-        this.#checkGoing(options)
+        this.#checkMayContinue(options)
         return this.#write(definition, delayedWrite(definition, write, setOptions, clock), setOptions)
       }
       const work = inBatches(definition, [...lastOf.values()], begin, ({ write }) => changeBytes({ change: write }))
@@ -114,7 +114,7 @@ export class CacheWriter {
     // The caller may change its array before the later batches begin.
     const encodedKeys = encodeKeys(keys, 'deleteMany', this.#name)
     const remove = (key: string): Promise<boolean> => {
-      this.#checkGoing(options)
+      this.#checkMayContinue(options)
       return this.#delete(definition, decodeKey(key), options)
     }
     return this.#tracedMany('delete', encodedKeys.length, async () => {
@@ -141,7 +141,7 @@ export class CacheWriter {
     return version as Promise<Version>
   }
 
-  /** The result is no promise if this member could make the write alone. The caller marks its wait as `awaited`. */
+  /** Returns synchronously if this member could apply the write alone. The caller marks its wait as `awaited`. */
   #write(definition: CacheDefinition, write: Write, options: SetOptions | undefined): Written | Promise<Written> {
     const mayBeNow = options?.signal === undefined && definition.writer === undefined
     const made = mayBeNow ? this.#deps.writeClient.now(definition, write) : undefined
@@ -149,7 +149,7 @@ export class CacheWriter {
     return made ?? sendWrite(this.#deps, definition, write, options)
   }
 
-  /** A soft delete does not call `writer`, because the origin is asked for the new value after it. */
+  /** A soft delete does not call `writer`, because it only causes the value to be reloaded from the origin. */
   #delete(definition: CacheDefinition, key: Key, options: DeleteOptions | undefined): Promise<boolean> {
     const remove = removeOf(definition, key, options)
     return this.#remove(definition, remove, options, !remove.soft)
@@ -169,8 +169,8 @@ export class CacheWriter {
     return (await reply).existed
   }
 
-  /** A later key of a call is refused for the same reasons as a new call. */
-  #checkGoing(options: CallOptions | undefined): void {
+  /** Checked before later keys of a call, which are refused for the same reasons as a new call. */
+  #checkMayContinue(options: CallOptions | undefined): void {
     options?.signal?.throwIfAborted()
     this.#deps.topology.checkServing()
   }
