@@ -1,14 +1,15 @@
 /**
- * Keys whose last load failed. The primary does not load them again until their pause is over (loads.md F6).
+ * Tracks the backoff of keys whose last load failed. The primary does not load such a key again until its backoff has
+ * expired (loads.md F6).
  *
- * The pause is `errorBackoff`, and doubles with each failure in a row, up to 5 seconds. Each key has its own, so one
- * bad row does not stop the others. The primary keeps the pause, so it holds for all members. A change of the key ends
- * it, because the cause may be gone.
+ * The backoff starts at `errorBackoff`, and doubles with each consecutive failure, up to 5 seconds. It is per key, so
+ * one bad row does not block the others. The primary keeps it, so it applies to all members. A change of the key
+ * cancels it, because the cause may be gone.
  *
- * The cause may also be one broken process. So a pause remembers where the load failed, and whether a second member has
- * confirmed the failure.
+ * The cause may also be one broken process, and not the origin. A backoff therefore records in which member the load
+ * failed, and whether a second attempt in another member has confirmed the failure.
  *
- * Not promised: that a pause survives a move of the key. Beyond a limit, the oldest keys are forgotten.
+ * Limits: a backoff does not move to a new primary with its key, and a full table evicts its oldest keys.
  */
 import { LRUCache } from 'lru-cache'
 import { recordName } from '../../base/bytes.ts'
@@ -17,12 +18,12 @@ import type { Clock } from '../../base/ports/runtime.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { LoadOutcome } from '../../cluster/rpc/messages.ts'
 
-/** Each key counts as this many UTF-16 units at least, besides its error. So at most 10,000 keys are remembered. */
-const KEY_UNITS = 400
-/** UTF-16 units of all remembered keys and errors: at most 8 MB. */
-const UNITS_MAX = 10_000 * KEY_UNITS
-const BACK_OFF_MS_MAX = 5_000
-/** A failure this long after the last pause counts as the first again. */
+/** Minimum size that a key counts for, in UTF-16 units and without its error. It caps the table at 10,000 keys. */
+const KEY_UNITS_MIN = 400
+/** Maximum size of all keys and errors in the table, in UTF-16 units: 8 MB. */
+const UNITS_MAX = 10_000 * KEY_UNITS_MIN
+const BACKOFF_MS_MAX = 5_000
+/** A failure that occurs this long after the last backoff has expired counts as a first failure again. */
 const FORGET_AFTER_MS = 60_000
 
 export interface FailedAttempt extends LoadOutcome {
@@ -49,7 +50,7 @@ export class LoadBackoffs {
   readonly #clock: Clock
   readonly #failedKeys = new LRUCache<string, FailedKey>({
     maxSize: UNITS_MAX,
-    sizeCalculation: ({ last }, name) => last.failure.length + Math.max(KEY_UNITS, name.length)
+    sizeCalculation: ({ last }, name) => last.failure.length + Math.max(KEY_UNITS_MIN, name.length)
   })
 
   constructor(clock: Clock) {
@@ -67,13 +68,16 @@ export class LoadBackoffs {
     const name = recordName(namespace, key)
     const nowMs = this.#clock.monotonic()
     const before = this.#recent(name)
-    // A second attempt belongs to the same pause as the first.
+    // A second attempt belongs to the same backoff period as the first, so it does not double the wait.
     const nextMs = before === undefined ? baseMs : before.waitMs * (last.isConfirmed ? 1 : 2)
-    const waitMs = Math.min(nextMs, Math.max(baseMs, BACK_OFF_MS_MAX))
+    const waitMs = Math.min(nextMs, Math.max(baseMs, BACKOFF_MS_MAX))
     this.#failedKeys.set(name, { failures: (before?.failures ?? 0) + 1, waitMs, untilMs: nowMs + waitMs, last })
   }
 
-  /** The circuit breaker has refused a load. Without a new pause, a popular bad key would be nearly every probe. */
+  /**
+   * Restarts the backoff of a key whose load the circuit breaker has refused. Otherwise a popular key that always fails
+   * would use up nearly all probes of the breaker.
+   */
   refused(namespace: string, key: string): void {
     const failed = this.#recent(recordName(namespace, key))
     if (failed !== undefined) failed.untilMs = this.#clock.monotonic() + failed.waitMs
@@ -84,7 +88,10 @@ export class LoadBackoffs {
     return failed !== undefined && this.#clock.monotonic() - failed.untilMs < FORGET_AFTER_MS ? failed : undefined
   }
 
-  /** All keys of a cache with this prefix were cleared. Old failures go too, or each later clear would look at them. */
+  /**
+   * Cancels the backoffs of the keys under a cleared prefix. It also drops outdated entries of any key, so that later
+   * clears do not have to scan them.
+   */
   cleared(namespace: string, prefix: string): void {
     const range = rangeOf(prefix)
     const cache = recordName(namespace, '')

@@ -1,9 +1,11 @@
 /**
- * Loads that this member runs under a lease of the primary. The loader is that of a caller, or the registered one if
- * the primary has none that works. While the primary is unreachable, a backup grants leases in its place.
+ * Runs the loads for which this member holds a lease (loads.md F2). The primary grants a lease if the caller brings its
+ * own loader, or if the primary has no working one. While the primary is unreachable, a backup grants leases in its
+ * place.
  *
- * The member sends the result to the primary. Its own callers wait for that, except those of a small `getOrSet`.
- * The load goes on when they give up, because callers of other members may wait at the primary (loads.md F5).
+ * The result is sent to the member that granted the lease. Local callers wait until it has arrived, except those of a
+ * `getOrSet` with a small value. The load continues if they give up, because callers in other members may be waiting at
+ * the primary (loads.md F5).
  */
 import { pause, within } from '../../base/async.ts'
 import { HighChurnMap } from '../../base/high-churn-map.ts'
@@ -19,13 +21,16 @@ import { emitLoad } from './load-result-handler.ts'
 import type { LoaderRunner, OriginRun, RunningLoad } from './loader-runner.ts'
 
 /**
- * `refresh` and `warm` wait this long for the primary to take the result. A result waits as long for capacity in the
- * link.
+ * Maximum time that callers wait for the primary to acknowledge a result. It also limits how long a result is retried
+ * on a full link.
  */
 const RESULT_MS_MAX = 3_000
-/** A primary is silent after so many timers without its bytes. A single timer would also fire when this process blocks. */
-const SILENT_PARTS_MAX = 4
-const AGAIN_MS = 50
+/**
+ * The silence timeout of a primary is split into this many timers, which must all fire without any bytes from it. A
+ * single timer would also fire when it is this process that was blocked.
+ */
+const SILENT_INTERVALS_MAX = 4
+const RETRY_MS = 50
 
 export interface LeasedLoadRunnerDeps
   extends Pick<Context, 'self' | 'clock' | 'client' | 'links' | 'outbox' | 'cacheEvents'> {
@@ -52,18 +57,21 @@ export class LeasedLoadRunner {
 
   constructor(deps: LeasedLoadRunnerDeps) {
     this.#deps = deps
-    // The notice may come in the same turn as its lease, before the read has begun the load.
+    // The notice can arrive in the same turn as its lease, before the read has started the load, so it is deferred.
     deps.loadCoordinator.leaseAwaited.on(notice =>
       deps.clock.defer(() => this.#running.get(nameOf(notice))?.setAwaited(notice.isAwaited))
     )
   }
 
-  /** Loads that wait at the gate or run. */
+  /** The number of loads that are queued at the gate or running. */
   get size(): number {
     return this.#running.size
   }
 
-  /** With `waitsForPrimary`, it resolves when the primary has answered the result, or has failed to. */
+  /**
+   * Runs the load and sends its result. With `waitsForPrimary`, it resolves only when the primary has acknowledged the
+   * result, or the attempt has failed or timed out.
+   */
   begin({ primary, lease, instanceId }: Lease, run: OriginRun, waitsForPrimary: boolean): Promise<LeasedResult> {
     const { loaderRunner, clock, cacheEvents } = this.#deps
     const name = nameOf({ lease, instanceId })
@@ -79,26 +87,33 @@ export class LeasedLoadRunner {
         if (isStored) emitLoad(cacheEvents, target, result)
       })
       if (waitsForPrimary) await sent
-      // A `get` resolves when its value is stored, wherever it was loaded. And later requests overtake a large result.
+      // Callers wait for the result to arrive in two cases. A `get` resolves only when its value is stored, wherever it
+      // was loaded. And a large result travels in the bulk lane, where later requests could overtake it.
       const isGet = run.loader === run.definition && run.urgency === 'user'
       const mustArrive = isGet || roughBytes(message) > BULK_FROM_BYTES
       return { result, arrival: mustArrive ? this.#unlessSilent(primary, sent) : undefined }
     })
   }
 
-  /** The callers in this member have given up. Their load goes behind the others, so that later callers do not time out too. */
+  /**
+   * Lowers the priority of a load whose local callers have given up. Otherwise later callers would queue behind it, and
+   * time out too.
+   */
   demote(lease: Omit<Lease, 'primary'>): void {
     this.#running.get(nameOf(lease))?.demote()
   }
 
-  /** Sending many large results can take long. But a primary that hangs must not delay the callers. */
+  /**
+   * Waits for `sent`, but only while the primary shows signs of life. Many large results can take long to send, whereas
+   * a hung primary must not delay the callers.
+   */
   async #unlessSilent(primary: PeerId, sent: Promise<void>): Promise<void> {
     const { clock, client, links } = this.#deps
     const isSent = sent.then(() => true)
-    for (let silentParts = 0; silentParts < SILENT_PARTS_MAX; ) {
-      const heardMs = links.heardAtMs(primary)
-      if (await within(clock, client.answersWithinMs(primary) / SILENT_PARTS_MAX, isSent)) return
-      silentParts = links.heardAtMs(primary) > heardMs ? 0 : silentParts + 1
+    for (let silentIntervals = 0; silentIntervals < SILENT_INTERVALS_MAX; ) {
+      const lastReceivedMs = links.heardAtMs(primary)
+      if (await within(clock, client.answersWithinMs(primary) / SILENT_INTERVALS_MAX, isSent)) return
+      silentIntervals = links.heardAtMs(primary) > lastReceivedMs ? 0 : silentIntervals + 1
     }
   }
 
@@ -107,21 +122,22 @@ export class LeasedLoadRunner {
     if (primary === this.#deps.self) return this.#deps.loadCoordinator.leasedLoadDone(primary, result).stored
     const reply = await this.#transfer(primary, result)
     if (reply.type === 'loadFinished') return reply.stored
-    // The primary is overloaded. So another caller may load.
+    // The result was not accepted, for example because of overload. Release the lease, so that another caller can load.
     this.#deps.outbox.post(primary, 0, { type: 'releaseLease', lease: result.lease, instanceId: result.instanceId })
     return false
   }
 
-  /** The results of one `loadMany` come in one turn, and may be more than the link takes at once. */
+  /** Retries while the link is full: the results of one `loadMany` come in one turn, and may exceed its capacity. */
   async #transfer(primary: PeerId, result: MessageOf<'finishLoad'>): Promise<Reply | CallFailed> {
     const { clock, client, links } = this.#deps
     const untilMs = clock.monotonic() + RESULT_MS_MAX
     for (;;) {
-      // A timeout would cancel a late result, or the release would overtake it (requests.md Q9).
+      // A transfer, not a call with a timeout: that would cancel a late result, or the release of the lease would
+      // overtake it (requests.md Q9).
       const reply = await new Promise<Reply | CallFailed>(resolve => client.transfer(primary, result, resolve))
       const isFull = reply instanceof CallFailed && reply.type === 'overloaded' && links.has(primary)
       if (!isFull || clock.monotonic() >= untilMs) return reply
-      await pause(clock, AGAIN_MS)
+      await pause(clock, RETRY_MS)
     }
   }
 }

@@ -1,5 +1,6 @@
 /**
- * Loads missing and stale values for their primary. It decides who runs the loader, and who waits for the result.
+ * Coordinates the loads of missing and stale values at their primary: it decides who runs the loader, and who waits for
+ * the result.
  *
  *   a read finds nothing ─▶ it joins the load of the key, or begins one ─▶ who runs the loader?
  *        │                                                                   ├─ this member, if its loader works
@@ -7,10 +8,11 @@
  *        └─ the last load has just failed ─▶ a stale value, an error, or a second attempt in another process
  *   a read finds a stale value ─▶ it gets that value, and a load runs in the background
  *
- * A load that runs here goes on while a caller waits for it. Refreshes and leased loads go on without callers (loads.md
- * F5).
+ * A load that runs here continues as long as a caller waits for it. Background refreshes and leased loads continue even
+ * without callers (loads.md F5).
  *
- * `load-result-handler.ts` stores the result and answers the waiters.
+ * This class also coordinates *local loads*, for callers that cannot reach the primary. `load-result-handler.ts` stores
+ * each result and answers the waiters.
  */
 
 import { decodeKey } from '../../base/codec/keys.ts'
@@ -27,20 +29,20 @@ import { LoadResultHandler, type LoadResultHandlerDeps, type Reader, withoutValu
 import type { LoaderRunner } from './loader-runner.ts'
 import { doNothing, type PendingLoad, type Waiter } from './single-flight.ts'
 
-/** A holder that does not return its lease loses it this long after its load must be over. */
-const LATE_MS_MAX = 3_000
-/** What the waiters of a load without the primary get if its lease ends without a result. They start over. */
+/** Grace period of a lease: it expires this long after the holder's load must have timed out. */
+const LEASE_GRACE_MS = 3_000
+/** Passed to the waiters of a local load whose lease has ended without a result. It makes them start over. */
 const HOLDER_LOST: Reply = { type: 'absent' }
 
 export type LoadRequest = Omit<MessageOf<'read'>, 'keepsCopy' | 'needsBytes'>
-/** The reason for a load, by the freshness that the read asks for. */
+/** The reason for a load, by the freshness that the read requests. */
 const REASONS = { usual: 'miss', fresh: 'miss', refresh: 'stale', warm: 'warm' } as const
 
-/** Asks for a load without the primary. */
+/** A request for a load without the primary. */
 interface LocalLoadRequest {
   readonly namespace: string
   readonly key: string
-  /** What this member runs. Without it, the caller loads under a lease. */
+  /** The loader for this member to run. If it is undefined, the caller loads under a lease. */
   readonly run: Pick<LoadRun, 'definition' | 'loader'> | undefined
   readonly freshness: LoadRequest['freshness']
   /** The highest stamp that the caller has seen in the partition. Older results do not count. */
@@ -55,7 +57,7 @@ export interface LoadCoordinatorDeps
 }
 
 export class LoadCoordinator {
-  /** Says whether callers wait at the primary for the load that this member runs under this lease. */
+  /** Emitted when callers start or stop waiting at the primary for a load that this member runs under a lease. */
   readonly leaseAwaited = new Signal<MessageOf<'leaseAwaited'>>()
   readonly #deps: LoadCoordinatorDeps
   readonly #resultHandler: LoadResultHandler
@@ -67,7 +69,7 @@ export class LoadCoordinator {
     read: (peer: PeerId, request: LoadRequest, respond: Respond) => Cancel | undefined
   ) {
     this.#deps = deps
-    this.#resultHandler = new LoadResultHandler(deps, (load, waiter) => this.#readAgain(load, waiter))
+    this.#resultHandler = new LoadResultHandler(deps, (load, waiter) => this.#restartRead(load, waiter))
     this.#read = read
     // The result is accepted even if the key has moved, because callers may still wait here for it.
     deps.server.handle('finishLoad', (peer, result, respond) => {
@@ -81,14 +83,14 @@ export class LoadCoordinator {
     deps.links.listen(['leaseAwaited'], (_, notice) => this.leaseAwaited.emit(notice))
   }
 
-  /** Waits for the load of a key, and begins one if none runs. The returned function cancels the wait. */
+  /** Joins the open load of a key, or starts one. The returned function cancels the wait. */
   join(peer: PeerId, request: LoadRequest, respond: Respond): Cancel | undefined {
     const { singleFlight, meshClock } = this.#deps
     const { namespace, key, mode, freshness } = request
     const running = singleFlight.openLoad(namespace, key)
-    const load = running ?? this.#beginUnlessPaused(peer, request, respond)
+    const load = running ?? this.#beginUnlessInBackoff(peer, request, respond)
     if (load === undefined) return undefined
-    const waiter = this.#wait(load, {
+    const waiter = this.#addWaiter(load, {
       peer,
       mode,
       freshness,
@@ -98,12 +100,12 @@ export class LoadCoordinator {
     if (running === undefined) this.#findWorker(load)
     else if (freshness !== 'warm') load.setAwaited(true)
     if (load.waiters.has(waiter)) waiter.respond({ type: 'waiting' })
-    // The waiter may have joined another load since, and then it has another `withdraw`.
+    // `withdraw` is looked up late, because it is replaced if the waiter moves on to another load.
     return () => waiter.withdraw()
   }
 
-  /** Undefined if the key is in backoff. The read has its answer then. */
-  #beginUnlessPaused(peer: PeerId, request: LoadRequest, respond: Respond): PendingLoad | undefined {
+  /** Starts a load. If the key is in backoff, it answers the read instead, and returns undefined. */
+  #beginUnlessInBackoff(peer: PeerId, request: LoadRequest, respond: Respond): PendingLoad | undefined {
     const { singleFlight, loadBackoffs, clock, topology } = this.#deps
     const { namespace, key, mode, freshness } = request
     // An invalid key throws here, before anything has changed.
@@ -111,8 +113,8 @@ export class LoadCoordinator {
     const failure = loadBackoffs.of(namespace, key)?.last
     const isSecondAttempt =
       failure?.isConfirmed === false &&
-      this.#resultHandler.deservesAttempt(request, { peer, mode, freshness }, failure.failedAt)
-    if (!isSecondAttempt && this.#resultHandler.answerInPause(request, respond)) return undefined
+      this.#resultHandler.needsSecondAttempt(request, { peer, mode, freshness }, failure.failedAt)
+    if (!isSecondAttempt && this.#resultHandler.answerIfInBackoff(request, respond)) return undefined
     const partition = topology.partitionOf(namespace, key)
     const load = singleFlight.begin(namespace, key, partition, REASONS[freshness], clock.monotonic())
     load.firstFailedAt = failure?.failedAt
@@ -122,18 +124,21 @@ export class LoadCoordinator {
   #respondTo(request: LoadRequest, respond: Respond): Respond {
     if (request.freshness === 'warm') return withoutValue(respond)
     if (request.freshness !== 'refresh') return respond
-    return reply => (reply.type === 'loaded' ? this.#afterHolders(request, () => respond(reply)) : respond(reply))
+    return reply => {
+      if (reply.type === 'loaded') this.#afterHolders(request, () => respond(reply))
+      else respond(reply)
+    }
   }
 
-  /** `refresh` replaces a value, so it waits for the near copies like a write (near-cache.md N3). */
+  /** `refresh` replaces a value, so like a write it waits until near copies are invalidated (near-cache.md N3). */
   #afterHolders({ namespace, key }: Pick<LoadRequest, 'namespace' | 'key'>, onEnd: () => void): void {
     const { readLeases } = this.#deps
     readLeases.afterConfirmed(readLeases.unconfirmedOf(namespace, key), onEnd)
   }
 
   /**
-   * Begins a refresh, while the reader gets the old value. The loader runs here, or at the reader under the returned
-   * lease. Nothing happens if a load runs already, or if the last one has just failed.
+   * Starts a background refresh, while the reader gets the old value. The loader runs here, or at the reader under the
+   * returned lease. Does nothing if a load is already in flight, or if the key is in backoff.
    */
   inBackground(
     peer: PeerId,
@@ -153,8 +158,8 @@ export class LoadCoordinator {
   }
 
   /**
-   * The declared loader of a cache, if this member may run it for the reader. Other processes rely on it only after it
-   * has worked here (loads.md F12). Another region has no choice, because it cannot load under a lease.
+   * The declared loader of a cache, if this member may run it for the reader. It runs for other processes only after it
+   * has worked here (loads.md F12). A reader in another region is the exception, because it cannot take a lease.
    */
   loaderFor(namespace: string, { peer, mode }: Pick<Reader, 'peer' | 'mode'>): CacheDefinition | undefined {
     const { self, catalog, loaderRunner } = this.#deps
@@ -164,13 +169,14 @@ export class LoadCoordinator {
   }
 
   /**
-   * Loads a key for callers that cannot reach its primary (requests.md Q2, Q4). They share one load, and the result is not
-   * stored.
+   * Loads a key for callers that cannot reach its primary (requests.md Q2, Q4). They share one load, and the result is
+   * not stored.
    */
   loadLocally(peer: PeerId, request: LocalLoadRequest, respond: Respond): Cancel | undefined {
     const { singleFlight, clock } = this.#deps
     const { namespace, key, run, seenStamp } = request
-    // A copy here may be older than `seenStamp`. So it never replaces a failure, and the reader asks again (loads.md F6).
+    // A stored copy here may be older than `seenStamp`, so it must not be served as a stale value if the load fails.
+    // The reader requests a stale value in a separate read (loads.md F6).
     const freshness = request.freshness === 'refresh' ? 'refresh' : 'fresh'
     const localResult = this.localResult(namespace, key, seenStamp)
     if (localResult !== undefined && freshness !== 'refresh') {
@@ -180,14 +186,14 @@ export class LoadCoordinator {
     const latest = singleFlight.localLoad(namespace, key)
     const isShared = latest && this.#resultHandler.isShared(namespace, key, latest.stamp, seenStamp)
     const running = isShared ? latest : undefined
-    if (running === undefined && this.#resultHandler.answerInPause({ namespace, key, freshness }, respond))
+    if (running === undefined && this.#resultHandler.answerIfInBackoff({ namespace, key, freshness }, respond))
       return undefined
     const load = running ?? singleFlight.beginLocal(namespace, key, REASONS[freshness], clock.monotonic())
     const onReply = (reply: Reply): void => {
       if (reply !== HOLDER_LOST) return respond(reply)
       waiter.withdraw = this.loadLocally(peer, request, respond) ?? doNothing
     }
-    const waiter = this.#wait(load, { peer, mode: 'load', freshness, sinceMs: 0, respond: onReply })
+    const waiter = this.#addWaiter(load, { peer, mode: 'load', freshness, sinceMs: 0, respond: onReply })
     if (running === undefined) this.#beginLocal(load, waiter, run)
     else load.setAwaited(true)
     return () => waiter.withdraw()
@@ -201,35 +207,38 @@ export class LoadCoordinator {
     this.#runLoader(load, run.definition, run.loader)
   }
 
-  /** The result of such a load that began in the last 2 s, unless the caller has seen a newer version. */
+  /** The result of a local load that began in the last 2 s, unless the caller has seen a newer version. */
   localResult(namespace: string, key: string, seenStamp: number): MessageOf<'loaded'> | undefined {
     return this.#resultHandler.localResult(namespace, key, seenStamp)
   }
 
-  /** A write-behind may be tried for minutes. A read waits for it no longer than a load waits at the gate (loads.md F8). */
-  limitWaitForWriter(request: LoadRequest, onLate: Respond): Cancel {
+  /**
+   * Starts the timeout of a read that waits for a queued write of its key (loads.md F8). The write may be retried for
+   * minutes, but the read waits no longer than a load would at the gate.
+   */
+  limitWaitForWriter(request: LoadRequest, onTimeout: Respond): Cancel {
     const { versions, clock } = this.#deps
     const waitMs = versions.loadTimeoutMs(request.namespace)
     return clock.after(waitMs, () => {
       const why = `A load waited ${waitMs} ms for a queued write of its key and was not started. The writer is slow or fails: look for the warning CACHEMESH_WRITER.`
-      onLate(this.#resultHandler.withoutLoad(request, refused('ERR_MESH_OVERLOADED', why)))
+      onTimeout(this.#resultHandler.withoutLoad(request, refused('ERR_MESH_OVERLOADED', why)))
     })
   }
 
-  #wait(load: PendingLoad, { peer, mode, freshness, sinceMs, respond }: Omit<Waiter, 'withdraw'>): Waiter {
+  #addWaiter(load: PendingLoad, { peer, mode, freshness, sinceMs, respond }: Omit<Waiter, 'withdraw'>): Waiter {
     const waiter: Waiter = { peer, mode, freshness, sinceMs, respond, withdraw: () => this.#removeWaiter(load, waiter) }
     load.waiters.add(waiter)
     return waiter
   }
 
-  /** The holder of a lease returns the result of its load. */
+  /** Handles the result that a lease holder has sent. It is ignored if the lease is no longer valid. */
   leasedLoadDone(peer: PeerId, result: MessageOf<'finishLoad'>): MessageOf<'loadFinished'> {
     const load = this.#leasedBy(peer, result)
     const stored = load !== undefined && load.key === result.key && this.#finish(load, result)
     return { type: 'loadFinished', stored }
   }
 
-  /** The holder gives its lease back. */
+  /** Handles a lease that its holder has released without a result. */
   leaseReleased(peer: PeerId, notice: MessageOf<'releaseLease'>): void {
     const load = this.#leasedBy(peer, notice)
     if (load !== undefined) this.#leaseEnded(load)
@@ -243,12 +252,12 @@ export class LoadCoordinator {
     return load?.holder === peer ? load : undefined
   }
 
-  /** The loads of the peer get other workers. */
+  /** Ends the leases of a disconnected peer, so that its loads get other workers. */
   linkDown(peer: PeerId): void {
     for (const load of this.#deps.singleFlight.heldBy(peer)) this.#leaseEnded(load)
   }
 
-  /** The key has changed in another way than by its load. */
+  /** Call it when a key changes other than by its own load. It closes the key's loads and cancels its backoff. */
   changed(namespace: string, key: string): void {
     const { singleFlight, loadBackoffs } = this.#deps
     singleFlight.fence(namespace, key)
@@ -256,7 +265,10 @@ export class LoadCoordinator {
     this.#resultHandler.forgetLocalResult(namespace, key)
   }
 
-  /** A soft clear leaves no tombstone, so nothing else would keep older results from being stored as fresh values. */
+  /**
+   * Marks the loads that a soft clear affects. It leaves no tombstone, so their results would otherwise be stored as
+   * fresh values (loads.md F3).
+   */
   softCleared(hasKey: (load: PendingLoad) => boolean, tags: readonly string[] | undefined): void {
     const { singleFlight } = this.#deps
     if (tags === undefined) singleFlight.fenceMatching(hasKey)
@@ -267,10 +279,10 @@ export class LoadCoordinator {
   /** Finds a worker for the load: a source outside of the mesh, this member, or the oldest waiter. */
   #findWorker(load: PendingLoad): void {
     const { self, catalog, singleFlight } = this.#deps
-    // A load without the primary has not waited for queued writes, so it may have the old row (loads.md F4).
+    // A local load has not waited for queued writes, so with write-behind it may have read the old row (loads.md F4).
     const mayUseLocal = catalog.definition(load.namespace)?.writeBehind === undefined
     if (mayUseLocal && (this.#resultHandler.finishWithLocalResult(load) || this.#joinLocal(load))) return
-    if (this.#askOutside(load)) return
+    if (this.#requestFromOutside(load)) return
     const [waiter] = load.waiters
     const reader = waiter ?? load.lastWaiter
     const mayLoadHere = reader !== undefined && load.firstFailedAt !== self
@@ -280,39 +292,48 @@ export class LoadCoordinator {
     else this.#leaseTo(load, waiter)
   }
 
-  /** A source outside of the mesh may have the value, or a newer row than the origin (regions.md R6). */
-  #askOutside(load: PendingLoad): boolean {
+  /**
+   * Requests the value from another region, which may have it cached, or have a newer row than this region's origin
+   * (regions.md R6). Returns false if no request was made.
+   */
+  #requestFromOutside(load: PendingLoad): boolean {
     const { loadRules, singleFlight, meshClock, topology } = this.#deps
-    if (!load.isOpen || load.hasAskedOutside || load.reason === 'stale') return false
-    load.hasAskedOutside = true
-    let isOver = false
+    if (!load.isOpen || load.hasRequestedOutside || load.reason === 'stale') return false
+    load.hasRequestedOutside = true
+    let hasEnded = false
     const cancel = loadRules.askOutside(load, result => {
-      isOver = true
+      hasEnded = true
       load.stop = doNothing
       if (result !== undefined) this.#resultHandler.finish(load, result)
-      else if (!topology.isPrimaryOf(load.partition)) this.#readAllAgain(load)
-      // Also after a change of the key. Otherwise a key that changes all the time would never be loaded.
+      else if (!topology.isPrimaryOf(load.partition)) this.#restartAllReads(load)
+      // Continue even if the key has changed meanwhile. Otherwise a key that changes constantly would never be loaded.
       else this.#findWorker(load)
     })
-    if (cancel === undefined || isOver) return cancel !== undefined
+    if (cancel === undefined || hasEnded) return cancel !== undefined
     singleFlight.lease(load, meshClock.stamp(), undefined)
     load.stop = cancel
-    this.#note(load, 'asked another region')
+    this.#addToHistory(load, 'asked another region')
     return true
   }
 
   /**
-   * Waits for a load that this member began before it was primary, for callers that could not reach one. After that,
-   * `finishWithLocalResult` finds its result (loads.md F4).
+   * Joins a local load that this member started before it became primary, if there is one. When that completes,
+   * `finishWithLocalResult` picks up its result (loads.md F4).
    */
   #joinLocal(load: PendingLoad): boolean {
     const { singleFlight, meshClock, self } = this.#deps
     const localLoad = load.isOpen ? singleFlight.localLoad(load.namespace, load.key) : undefined
     if (localLoad === undefined) return false
-    this.#note(load, 'joined a load that began here before this member was primary')
+    this.#addToHistory(load, 'joined a load that began here before this member was primary')
     singleFlight.lease(load, meshClock.stamp(), undefined)
     const respond = (): void => this.#findNextWorker(load)
-    load.stop = this.#wait(localLoad, { peer: self, mode: 'load', freshness: 'fresh', sinceMs: 0, respond }).withdraw
+    load.stop = this.#addWaiter(localLoad, {
+      peer: self,
+      mode: 'load',
+      freshness: 'fresh',
+      sinceMs: 0,
+      respond
+    }).withdraw
     return true
   }
 
@@ -323,7 +344,7 @@ export class LoadCoordinator {
 
   #runLoader(load: PendingLoad, definition: CacheDefinition, loader: Loader): void {
     const { namespace, key: encodedKey, reason, waiters } = load
-    this.#note(load, `load begun here, ${reason}`)
+    this.#addToHistory(load, `load begun here, ${reason}`)
     const running = this.#deps.loaderRunner.begin({
       definition,
       loader,
@@ -358,18 +379,18 @@ export class LoadCoordinator {
     if ([...load.waiters].some(({ freshness }) => freshness !== 'warm')) load.setAwaited(true)
   }
 
-  /** The lease ends with its load, with the link of its holder, or when the load must be over (loads.md F2). */
+  /** Grants a lease. It ends with its load, when the link to its holder closes, or on a timeout (loads.md F2). */
   #grant(load: PendingLoad, holder: PeerId): MessageOf<'lease'> {
     const { singleFlight, meshClock, clock, versions, instanceId } = this.#deps
     const { reason, namespace, key } = load
     singleFlight.lease(load, load.isLocal ? meshClock.passingStamp() : meshClock.stamp(), holder)
-    this.#note(load, `leased to ${holder}, ${reason}`)
+    this.#addToHistory(load, `leased to ${holder}, ${reason}`)
     const loadMs = versions.loadWaitMs(namespace, holder)
-    load.stop = clock.after(loadMs + LATE_MS_MAX, () => this.#leaseEnded(load))
+    load.stop = clock.after(loadMs + LEASE_GRACE_MS, () => this.#leaseEnded(load))
     let callers = 0
     load.setAwaited = isAwaited => {
       callers = isAwaited ? callers + 1 : 0
-      this.#tellAwaited(holder, load.stamp, callers)
+      this.#notifyAwaited(holder, load.stamp, callers)
     }
     return {
       type: 'lease',
@@ -380,8 +401,11 @@ export class LoadCoordinator {
     }
   }
 
-  /** The first notice may overtake a lease that comes with a large value. So callers 2, 4, 8 and so on cause one too. */
-  #tellAwaited(holder: PeerId, lease: number, callers: number): void {
+  /**
+   * Notifies the lease holder whether callers are waiting here. The first notice can overtake a lease that travels with
+   * a large value, so it is repeated for callers 2, 4, 8 and so on.
+   */
+  #notifyAwaited(holder: PeerId, lease: number, callers: number): void {
     if (callers > 0 && !Number.isInteger(Math.log2(callers))) return
     const { self, instanceId, outbox } = this.#deps
     const notice = { type: 'leaseAwaited', lease, instanceId, isAwaited: callers > 0 } as const
@@ -392,52 +416,58 @@ export class LoadCoordinator {
   #leaseEnded(load: PendingLoad): void {
     load.stop()
     this.#deps.stats.leasesLostTotal++
-    this.#note(load, `lease of ${load.holder} ended without a result`)
+    this.#addToHistory(load, `lease of ${load.holder} ended without a result`)
     if (!load.isLocal) return this.#findNextWorker(load)
     this.#deps.singleFlight.end(load)
     for (const waiter of load.waiters) waiter.respond(HOLDER_LOST)
   }
 
-  /** If the key was changed or has moved, the waiters may find a stored value. */
+  /**
+   * Continues a load that still has no result. If it was closed meanwhile, its waiters restart their reads instead,
+   * because they may now find a stored value.
+   */
   #findNextWorker(load: PendingLoad): void {
     load.stop = doNothing
-    if (!load.isOpen) return this.#readAllAgain(load)
+    if (!load.isOpen) return this.#restartAllReads(load)
     this.#findWorker(load)
-    // A new load has begun, so the calls of the waiters get more time.
+    // A new attempt has started, so extend the deadlines of the waiters' calls.
     for (const waiter of load.waiters) waiter.respond({ type: 'waiting' })
   }
 
-  #readAllAgain(load: PendingLoad): void {
+  #restartAllReads(load: PendingLoad): void {
     this.#deps.singleFlight.end(load)
-    for (const waiter of load.waiters) this.#readAgain(load, waiter)
+    for (const waiter of load.waiters) this.#restartRead(load, waiter)
   }
 
-  #readAgain({ waiters, namespace, key, partition }: PendingLoad, waiter: Waiter): void {
+  #restartRead({ waiters, namespace, key, partition }: PendingLoad, waiter: Waiter): void {
     waiters.delete(waiter)
     const { mode, freshness, respond, peer } = waiter
     if (!this.#deps.topology.isPrimaryOf(partition)) respond({ type: 'notPrimary' })
     else waiter.withdraw = this.#read(peer, { type: 'read', namespace, key, mode, freshness }, respond) ?? doNothing
   }
 
-  /** With its last waiter, a load that runs here ends too, unless it is still of use (loads.md F5). */
+  /** When its last waiter leaves, a load that runs here is aborted, with the exceptions of loads.md F5. */
   #removeWaiter(load: PendingLoad, waiter: Waiter): void {
     const { singleFlight, stats, clock } = this.#deps
     load.waiters.delete(waiter)
     if (load.waiters.size > 0 || singleFlight.byLease(load.stamp) !== load) return
-    const goesOn = load.background || load.holder !== undefined
-    if (!goesOn) load.lastWaiter = waiter
-    // The callers may have taken the stale value after `softTimeout`.
+    const continuesWithoutWaiters = load.background || load.holder !== undefined
+    if (!continuesWithoutWaiters) load.lastWaiter = waiter
+    // A load that replaces a stale value continues: its callers may have taken that value after `softTimeout`.
     if (this.#resultHandler.previous(load.namespace, load.key)?.stale === true) return
-    if (goesOn) return load.setAwaited(false)
+    if (continuesWithoutWaiters) return load.setAwaited(false)
     const unawaitedMs = load.unawaitedMs?.() ?? 0
-    if (unawaitedMs > 0) return void clock.after(unawaitedMs, () => this.#removeWaiter(load, waiter))
+    if (unawaitedMs > 0) {
+      clock.after(unawaitedMs, () => this.#removeWaiter(load, waiter))
+      return
+    }
     stats.loadsAbortedTotal++
-    this.#note(load, 'load aborted: no caller waited any more')
+    this.#addToHistory(load, 'load aborted: no caller waited any more')
     singleFlight.end(load)
     load.stop = doNothing
   }
 
-  #note({ namespace, key }: PendingLoad, event: string): void {
+  #addToHistory({ namespace, key }: PendingLoad, event: string): void {
     this.#deps.keyHistory.note(namespace, key, event)
   }
 }

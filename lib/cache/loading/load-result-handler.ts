@@ -1,12 +1,13 @@
 /**
- * Decides what happens with the result of a load, and answers reads that begin no load.
+ * Handles the result of a load: stores it, answers the waiters and updates the key's backoff. It also answers reads
+ * that may not start a load.
  *
- * A value is stored only if the key has not changed since the load began. The waiters get it in any case, because their
- * reads are older than the change (loads.md F1). If a tag of the value was invalidated, waiters that came after the
- * begin of the load read again (loads.md F3).
+ * A value is stored only if the key has not changed since the load began. The waiters get it either way, because their
+ * reads started before the change (loads.md F1). If a clear or an invalidated tag covers the value, waiters that joined
+ * after the load began restart their reads (loads.md F3).
  *
- * A failure goes to each waiter once, and begins a pause for the key (loads.md F6). A waiter that accepts a stale value
- * gets that instead, and one in another process than the failed loader first gets an attempt of its own.
+ * A failure is sent to each waiter once, and starts a backoff for the key (loads.md F6). A waiter that accepts a stale
+ * value gets that instead. A waiter in another process than the failed loader first gets a second attempt.
  */
 
 import { NO_BYTES, recordName } from '../../base/bytes.ts'
@@ -28,8 +29,12 @@ import { isLoaderFailure, isOriginAnswer, type LoadResult, refused } from './loa
 import type { LoadRules } from './load-rules.ts'
 import type { PendingLoad, SingleFlight, Waiter } from './single-flight.ts'
 
-const UNKNOWN_BACK_OFF_MS = 100
-/** Results of loads without a primary that may store them. They serve later callers, and this member as primary. */
+/** The initial backoff if no member has declared the cache. */
+const DEFAULT_BACKOFF_MS = 100
+/**
+ * Maximum number of *local results*: results that no primary could store. They are kept briefly for later callers, and
+ * for this member in case it becomes primary (loads.md F4).
+ */
 const LOCAL_RESULTS_MAX = 1_000
 const LOCAL_RESULT_MS = 2_000
 const LOCAL_RESULT_BYTES_MAX = 64 * 1024
@@ -62,39 +67,39 @@ export class LoadResultHandler {
   /** The oldest comes first. */
   readonly #localResults = new Map<string, LocalResult>()
 
-  readonly #readAgain: (load: PendingLoad, waiter: Waiter) => void
+  readonly #restartRead: (load: PendingLoad, waiter: Waiter) => void
 
-  constructor(deps: LoadResultHandlerDeps, readAgain: (load: PendingLoad, waiter: Waiter) => void) {
+  constructor(deps: LoadResultHandlerDeps, restartRead: (load: PendingLoad, waiter: Waiter) => void) {
     this.#deps = deps
-    this.#readAgain = readAgain
+    this.#restartRead = restartRead
   }
 
-  /** True if the last load of the key has just failed. Then the read is answered here. */
-  answerInPause(request: RefusedRead, respond: (reply: Reply) => void): boolean {
+  /** If the key is in backoff, answers the read with a stale value or an error, and returns true. */
+  answerIfInBackoff(request: RefusedRead, respond: (reply: Reply) => void): boolean {
     const { loadBackoffs, stats, keyHistory } = this.#deps
     const { namespace, key } = request
-    const backOff = loadBackoffs.of(namespace, key)
-    if (backOff === undefined) return false
+    const backoff = loadBackoffs.of(namespace, key)
+    if (backoff === undefined) return false
     stats.loadsBackedOffTotal++
-    keyHistory.note(namespace, key, `not loaded: its last load failed, ${Math.ceil(backOff.leftMs)} ms left`)
-    respond(this.withoutLoad(request, refused('ERR_MESH_BACKOFF', backOffText(backOff)), backOff.last.failedAt))
+    keyHistory.note(namespace, key, `not loaded: its last load failed, ${Math.ceil(backoff.leftMs)} ms left`)
+    respond(this.withoutLoad(request, refused('ERR_MESH_BACKOFF', backOffText(backoff)), backoff.last.failedAt))
     return true
   }
 
-  /** Whether this reader would get the error of another process's loader, although it could run its own. */
-  deservesAttempt({ namespace, key }: KeyOfRead, reader: Reader, failedAt: PeerId): boolean {
+  /** Whether this reader would get the error of another process's loader, although its own may work (loads.md F6). */
+  needsSecondAttempt({ namespace, key }: KeyOfRead, reader: Reader, failedAt: PeerId): boolean {
     if (reader.peer === failedAt || reader.mode === 'region') return false
     return reader.freshness !== 'usual' || this.#stored(namespace, key) === undefined
   }
 
   /**
-   * Answers the waiters that get no attempt of their own after this result, provided that others remain who do. Returns
-   * whether the load goes on for those.
+   * Prepares a second attempt after a failure, if any waiter needs one. In that case it answers the other waiters, and
+   * returns true: the load continues for the remaining ones.
    */
   keepsWaitersForRetry(load: PendingLoad, result: LoadResult): boolean {
     if (!isLoaderFailure(result) || load.isLocal || load.firstFailedAt !== undefined) return false
     const failedAt = this.#workerOf(load)
-    const answered = [...load.waiters].filter(waiter => !this.deservesAttempt(load, waiter, failedAt))
+    const answered = [...load.waiters].filter(waiter => !this.needsSecondAttempt(load, waiter, failedAt))
     if (answered.length === load.waiters.size) return false
     this.#deps.keyHistory.note(load.namespace, load.key, this.#historyOf(load, load.isOpen, false, result))
     this.#updateBackoff(load, load.isOpen, result)
@@ -108,14 +113,14 @@ export class LoadResultHandler {
     return holder ?? this.#deps.self
   }
 
-  /** The reply to a read that gets no load: a stale value if it accepts one, or else the refusal. */
+  /** The reply to a read whose load is refused: a stale value if the read accepts one, or else the refusal. */
   withoutLoad({ namespace, key, freshness }: RefusedRead, refusal: LoadResult, failedAt?: PeerId): Reply {
     const stale = freshness === 'usual' ? this.#stored(namespace, key) : undefined
-    if (stale !== undefined) return this.#stale(stale)
+    if (stale !== undefined) return this.#staleReply(stale)
     return { ...this.#loadedReply(refusal, this.#deps.meshClock.passingStamp()), failedAt }
   }
 
-  /** The value here that a read may get, stale or not. */
+  /** The stored value, fresh or stale. */
   #stored(namespace: string, key: string): StoredRecord | undefined {
     return this.#deps.store.value(namespace, key, this.#deps.meshClock.now())
   }
@@ -130,7 +135,7 @@ export class LoadResultHandler {
     keyHistory.note(load.namespace, load.key, this.#historyOf(load, wasOpen, hasNoPrimary, result))
     const isInvalidated = this.#isInvalidated(load, result)
     let stored: StoredRecord | undefined
-    if (isInvalidated) this.#sendBackLateWaiters(load)
+    if (isInvalidated) this.#restartLateWaiters(load)
     else if (this.#isStorable(load, result)) {
       if (hasNoPrimary) this.#rememberLocalResult(load, result)
       else if (wasOpen) stored = this.#store(load, result)
@@ -141,8 +146,9 @@ export class LoadResultHandler {
   }
 
   /**
-   * Before it has caught up, this member may still get newer records. So it stores nothing. While it is syncing, a key that
-   * a read has missed may still arrive from another member. The loaded value must not replace it (loads.md F4).
+   * A new primary stores no result before it has caught up, because newer records may still arrive. After a miss it
+   * stores none until syncing is complete, because another member may have a value that the load must not replace
+   * (loads.md F4).
    */
   #mayStore({ partition, reason }: PendingLoad): boolean {
     const { replicator } = this.#deps
@@ -157,8 +163,8 @@ export class LoadResultHandler {
   }
 
   /**
-   * A result without a TTL still invalidates the old value: one that is too large, an expected error, or a missing
-   * row with a `negativeTtl` of 0.
+   * A result with a TTL of 0 counts too if there is an old value, which it must invalidate. That is the case for a
+   * value that is too large, an expected error, or a missing row with a `negativeTtl` of 0.
    */
   #isStorable({ namespace, key }: PendingLoad, result: LoadResult): boolean {
     const { ttlMs } = result
@@ -171,10 +177,11 @@ export class LoadResultHandler {
     const { namespace, key, partition, stamp } = load
     const { bytes, negative, backups, keep, isForeign, loadMs } = result
     const ttlMsMax = isForeign ? result.ttlMs : loadRules.ttlMsMax({ namespace, key, lifetime: keep }, stampMs(stamp))
-    // An early refresh of a doubtful row might get the old one again, and would keep it for the whole TTL.
+    // A row with a capped TTL may come from a lagging replica, so it is not refreshed ahead. An early refresh could
+    // read the old row again, and keep it for the full TTL (regions.md R6).
     const terms = keep !== undefined && ttlMsMax < result.ttlMs ? { ...keep, ahead: 0 } : keep
     const { expiresAtMs, lifetime } = expiryFrom(meshClock.now(), Math.min(result.ttlMs, ttlMsMax), terms)
-    // The fields have the same order as in `Changes.put`. Each further shape of a record makes the store slower.
+    // Keep the field order of `ChangeApplier.put`: each additional object shape makes the store slower.
     const record = {
       namespace,
       key,
@@ -190,7 +197,7 @@ export class LoadResultHandler {
       lifetime
     }
     if (result.ttlMs === 0 || store.excess(namespace, record) !== undefined) {
-      // An empty record that is over at once invalidates the old value at the backups too.
+      // Replace the old value with an empty, already expired record, which invalidates it at the backups too.
       const ended = { bytes: NO_BYTES, negative: true, ...expiryFrom(meshClock.now(), 0, undefined) }
       if (this.#stored(namespace, key) !== undefined) this.#deps.keep({ ...record, ...ended })
       return undefined
@@ -202,14 +209,17 @@ export class LoadResultHandler {
     return record
   }
 
-  /** They may have come after the invalidation. Those from before the load get its value, so none waits for ever. */
-  #sendBackLateWaiters(load: PendingLoad): void {
-    for (const waiter of load.waiters) if (waiter.sinceMs > stampMs(load.stamp)) this.#readAgain(load, waiter)
+  /**
+   * Restarts the reads that joined after the load began, because they may have come after the invalidation. Earlier
+   * waiters get the value, so that no read restarts forever.
+   */
+  #restartLateWaiters(load: PendingLoad): void {
+    for (const waiter of load.waiters) if (waiter.sinceMs > stampMs(load.stamp)) this.#restartRead(load, waiter)
   }
 
   #rememberLocalResult({ namespace, key, stamp }: PendingLoad, result: LoadResult): void {
     const name = recordName(namespace, key)
-    // A result that is used again gets no more time.
+    // Reusing a result does not extend its lifetime.
     if (result.bytes.length > LOCAL_RESULT_BYTES_MAX || this.#localResults.get(name)?.stamp === stamp) return
     const nowMs = this.#deps.clock.monotonic()
     for (const [oldest, { atMs }] of this.#localResults) {
@@ -220,9 +230,9 @@ export class LoadResultHandler {
   }
 
   /**
-   * Callers may share a load without the primary for so long, and its result. The time counts from the beginning of the
-   * load, because this member may not hear of changes since then. A later version that the caller has seen, or that is
-   * here, invalidates it at once.
+   * Whether a caller may share a local load with this stamp, or its result. The time limit counts from the start of the
+   * load, because this member may have missed any change since then. A later version, whether the caller has seen it or
+   * it is stored here, ends the sharing at once.
    */
   isShared(namespace: string, key: string, stamp: number, seenStamp: number): boolean {
     const { meshClock, store } = this.#deps
@@ -230,7 +240,7 @@ export class LoadResultHandler {
     return isLatest && meshClock.now() - stampMs(stamp) < LOCAL_RESULT_MS
   }
 
-  /** The result of a load without the primary, if it is not older than `seenStamp`. */
+  /** The result of a local load, unless it is older than `seenStamp`. */
   localResult(namespace: string, key: string, seenStamp: number): MessageOf<'loaded'> | undefined {
     const known = this.#localResultOf(namespace, key)
     if (known === undefined || !this.isShared(namespace, key, known.stamp, seenStamp)) return undefined
@@ -238,8 +248,8 @@ export class LoadResultHandler {
   }
 
   /**
-   * This member is primary now, and uses such a result of its own (loads.md F4). It stores the result once, and only if
-   * it has no newer record.
+   * Completes a load with a local result from before this member could store it as primary (loads.md F4). The result is
+   * stored once, and only if there is no newer record. Returns false if there is no usable result.
    */
   finishWithLocalResult(load: PendingLoad): boolean {
     const { singleFlight, keyHistory, store } = this.#deps
@@ -249,13 +259,13 @@ export class LoadResultHandler {
     if (this.#mayStore(load)) this.forgetLocalResult(namespace, key)
     if (store.stampOf(namespace, key) >= known.stamp) return false
     keyHistory.note(namespace, key, 'got the value that was loaded here before this member was primary')
-    // Its version is as old as the load. A delete that this member has not received yet is newer, and wins.
+    // The result keeps the version of its original load, so that a later delete that is still in flight wins.
     singleFlight.lease(load, known.stamp, undefined)
     this.finish(load, known.result)
     return true
   }
 
-  /** The result has the rest of its TTL. Undefined if it is too old, or if a clear or an invalidated tag covers it. */
+  /** The local result with its remaining TTL. Undefined if it is too old, or if a range or tag tombstone covers it. */
   #localResultOf(namespace: string, key: string): LocalResult | undefined {
     const { clock, meshClock, store } = this.#deps
     const known = this.#localResults.size === 0 ? undefined : this.#localResults.get(recordName(namespace, key))
@@ -267,7 +277,7 @@ export class LoadResultHandler {
     return ageMs < LOCAL_RESULT_MS && ttlMs > 0 ? { ...known, result: { ...known.result, ttlMs } } : undefined
   }
 
-  /** The key was changed, so the result is outdated. */
+  /** Call it when the key changes, which makes its local result outdated. */
   forgetLocalResult(namespace: string, key: string): void {
     if (this.#localResults.size > 0) this.#localResults.delete(recordName(namespace, key))
   }
@@ -289,7 +299,7 @@ export class LoadResultHandler {
     return `${outcome} ${by}, not kept: the key was changed or has moved meanwhile`
   }
 
-  /** A failure begins a pause. A load that the gate refused is no failure. */
+  /** A failure starts a backoff, and an answer cancels it. A load that the gate refused is no failure. */
   #updateBackoff(load: PendingLoad, wasOpen: boolean, result: LoadResult): void {
     const { namespace, key, isLocal, firstFailedAt } = load
     const { code, bytes, failure } = result
@@ -302,7 +312,7 @@ export class LoadResultHandler {
       namespace,
       key,
       { code, bytes, failure, failedAt: this.#workerOf(load), isConfirmed: firstFailedAt !== undefined },
-      versions.declared(namespace)?.errorBackoffMs ?? UNKNOWN_BACK_OFF_MS
+      versions.declared(namespace)?.errorBackoffMs ?? DEFAULT_BACKOFF_MS
     )
   }
 
@@ -311,14 +321,14 @@ export class LoadResultHandler {
     const loaded = this.#loadedReply(result, load.stamp, stored)
     const reply = isLoaderFailure(result) ? { ...loaded, failedAt: this.#workerOf(load) } : loaded
     for (const { freshness, respond } of waiters)
-      respond(stale !== undefined && freshness === 'usual' ? this.#stale(stale) : reply)
+      respond(stale !== undefined && freshness === 'usual' ? this.#staleReply(stale) : reply)
   }
 
-  #stale(record: StoredRecord): MessageOf<'hit'> {
+  #staleReply(record: StoredRecord): MessageOf<'hit'> {
     return storedReply(record, freshUntil(record) <= this.#deps.meshClock.now())
   }
 
-  /** A result that is not stored has expired already, and no record has its version. */
+  /** A result that was not stored is sent as already expired. No record has its version. */
   #loadedReply(result: LoadResult, stamp: number, stored?: StoredRecord | undefined): MessageOf<'loaded'> {
     const { code, bytes, failure, negative, keep, loadMs = 0 } = result
     const expiresAtMs = stored === undefined ? this.#deps.meshClock.now() : freshUntil(stored)
@@ -371,7 +381,9 @@ export function storedReply(
   return { type: 'hit', stamp, expiresAtMs: freshUntil(record), negative, bytes, details }
 }
 
-/** Whether a read gets this value: a fresh one, or a stale one while its window is open. */
+/**
+ * Whether a read may be served this value: it is fresh, or it is stale and the read and its stale window allow that.
+ */
 export function isGoodEnough(
   { lifetime }: StoredRecord,
   { mode, freshness }: Pick<MessageOf<'read'>, 'mode' | 'freshness'>,
@@ -386,7 +398,7 @@ export function backOffText({ failures, leftMs, last }: LoadBackoff): string {
   const reason = last.code === 'ERR_MESH_LOAD' ? decodeFailure(last.failure).message : last.failure
   const why = cutText(reason.replaceAll('\n', ' '), 500)
   const message = `${loads} failed (${why}), so no member loads it for ${Math.ceil(leftMs)} ms. Try again then. With staleIfError, callers get the old value meanwhile.`
-  // `loadErrorOf` makes the second line the `cause` again.
+  // `loadErrorOf` decodes the second line into the `cause` of the error.
   return last.code === 'ERR_MESH_LOAD' ? `${message}\n${last.failure}` : message
 }
 

@@ -1,9 +1,10 @@
 /**
- * One run of a loader, from the call to bytes that can be stored and sent.
+ * Turns what a loader returns or throws into a `LoadResult`, which can be stored and sent, and turns a failed result
+ * into the error for a caller.
  *
- * A failure becomes a result too, and never an exception. Many callers wait for it, most of them in other processes,
- * and all must get the same. So values and errors are encoded even for this process. Otherwise `instanceof` would work
- * only for keys that are loaded where the caller is.
+ * A failure is a result too, never an exception, because many callers in several processes wait for it and must all get
+ * the same outcome. For the same reason, values and errors are encoded even for callers in this process. Otherwise
+ * `instanceof` would work only for keys that happen to be loaded in the caller's process.
  */
 
 import { NO_BYTES } from '../../base/bytes.ts'
@@ -32,8 +33,8 @@ import type { LifetimeTerms } from '../../store/lifetime.ts'
 import { versionText } from '../../store/version.ts'
 
 /**
- * With a `ttlMs` of 0 or less the waiters get the value, and it is not stored. With 0, the result still invalidates the old
- * value.
+ * The outcome of a load, and how to store it. If `ttlMs` is 0 or less, the waiters get the value but it is not stored.
+ * If it is exactly 0, the result still invalidates the old value.
  */
 export interface LoadResult extends LoadOutcome {
   readonly ttlMs: number
@@ -44,7 +45,7 @@ export interface LoadResult extends LoadOutcome {
   /** The duration of the loader, if it has returned a value. */
   readonly loadMs?: number
   readonly isAborted?: true
-  /** It comes from `askOutside`, and not from the origin. */
+  /** The value comes from another region (`LoadRules.askOutside`), not from the origin. */
   readonly isForeign?: true
 }
 
@@ -54,11 +55,11 @@ export type LoadDeps = Pick<Runtime, 'clock' | 'meshClock' | 'random' | 'stats' 
 export interface Loader {
   /** Undefined only with `loadMany`. */
   readonly load: CacheDefinition['load']
-  /** It replaces `load`, and loads the key together with others that are missing at the same time. */
+  /** If set, it is used instead of `load`, and loads the key in a batch with others that miss at the same time. */
   readonly loadMany: CacheDefinition['loadMany']
-  /** The TTL that the caller chose. It is asked when the load completes, because the value may have a fixed expiry. */
+  /** The TTL that the caller chose. It is evaluated when the load completes, because it may be a fixed expiry time. */
   readonly ownTtlMs?: (() => number) | undefined
-  /** The tags that the caller chose. Without them, the cache finds the tags in the value. */
+  /** The tags that the caller chose. By default, the `tags` function of the cache derives them from the value. */
   readonly tags?: readonly string[] | undefined
 }
 
@@ -66,7 +67,7 @@ export interface LoadRun {
   readonly definition: CacheDefinition
   readonly loader: Loader
   readonly encodedKey: string
-  /** A loader gets a key of its own instead, because it may change its array. */
+  /** Not passed to the loader, which gets its own copy because it could mutate an array key. */
   readonly key: Key
   readonly reason: LoadReason
   readonly previous: PreviousValue | undefined
@@ -77,7 +78,7 @@ class LoadTimeout extends Error {}
 /** Not Found and Gone. */
 const EXPECTED_STATUSES: readonly unknown[] = [404, 410]
 
-/** The longest part of a key in a message. `error.key` has the whole key. */
+/** Maximum length of a key in an error message. `error.key` has the whole key. */
 const KEY_UNITS_MAX = 100
 
 /** The result of a load that was aborted. No caller reads it. */
@@ -86,17 +87,20 @@ export const ABORTED: LoadResult = {
   isAborted: true
 }
 
-/** Loaders that wait for loads of their own cache may hold all permits. The gate cannot tell that from a slow origin. */
+/**
+ * A hint for error messages. Loaders that wait for other loads of their own cache can hold all permits and deadlock,
+ * which the gate cannot distinguish from a slow origin.
+ */
 export const NESTED_LOADS =
   'If the loader reads other keys of its own cache, loads may wait for each other: put these keys into a second cache.'
 
-/** The options that the loader passed to `store()`. The cache decides about missing ones. */
+/** The options that the loader passed to `store()`. Missing ones default to those of the caller or the cache. */
 export interface StoreOptions {
   readonly ttlMs?: number | undefined
   readonly tags?: readonly string[] | undefined
 }
 
-/** A loader may call `store()` again. That changes only the options which it names. */
+/** Validates the argument of `store()`, and merges it with earlier calls: it overrides only the options it names. */
 export function chosenOf(definition: CacheDefinition, choice: StoreChoice, before: StoreOptions): StoreOptions {
   if (choice === false) return { ...before, ttlMs: -1 }
   if (!isChoice(choice)) {
@@ -171,17 +175,19 @@ export function loaded(deps: LoadDeps, run: LoadRun, value: unknown, chosen: Sto
   const negative = value === null || value === undefined
   try {
     const bytes = definition.codec.encode(value, { cache: definition.name, key: String(run.key), allowUndefined: true })
-    // Callers in this process have the same limit, so the place of the loader does not matter.
+    // The limit also applies to callers in this process, so that the outcome does not depend on where the loader ran.
     if (bytes.length > VALUE_BYTES_MAX) {
       return refused(
         'ERR_MESH_VALUE_TOO_LARGE',
         `The loader of cache '${definition.name}' returned a value of ${bytes.length} bytes. Other members can get at most ${VALUE_BYTES_MAX}. Load a smaller value.`
       )
     }
-    const askedMs = chosen.ttlMs ?? loader.ownTtlMs?.()
+    const requestedTtlMs = chosen.ttlMs ?? loader.ownTtlMs?.()
     const { negativeTtlMs } = definition
-    const keepMs = negative ? Math.min(askedMs ?? negativeTtlMs, negativeTtlMs) : (askedMs ?? definition.ttlMs)
-    // The function `tags` of the cache expects a value. A negative result is never answered stale.
+    const keepMs = negative
+      ? Math.min(requestedTtlMs ?? negativeTtlMs, negativeTtlMs)
+      : (requestedTtlMs ?? definition.ttlMs)
+    // A negative result skips the `tags` function of the cache, which expects a value. It also gets no stale window.
     const tags = tagsOf(definition, run.key, value, chosen.tags ?? loader.tags ?? (negative ? [] : undefined))
     return {
       code: 'value',
@@ -203,11 +209,11 @@ export function loaded(deps: LoadDeps, run: LoadRun, value: unknown, chosen: Sto
   }
 }
 
-/** False for a value above `maxValueBytes`. Its callers get it, because the limit is only for the cache. */
+/** False for a value above `maxValueBytes`. Its callers still get it, because the limit applies only to storing. */
 function fits(deps: LoadDeps, definition: CacheDefinition, valueBytes: number): boolean {
   if (valueBytes <= definition.valueBytesMax) return true
   deps.stats.valuesTooLargeTotal++
-  // Each read loads such a value again.
+  // Worth a warning, because every read of this key will call the origin again.
   deps.throttledLog.warn(
     { err: 'too large', type: `values of ${definition.name}`, code: 'CACHEMESH_VALUE_TOO_LARGE' },
     `a loaded value of cache '${definition.name}' has ${valueBytes} bytes, more than maxValueBytes (${definition.valueBytesMax}): its callers get it, and it is not stored`

@@ -1,6 +1,6 @@
 /**
- * An extension point: the questions that a primary asks before it loads a key. A feature may answer some of them
- * (`member/feature.ts`). Without one, every missing key is loaded from the origin at once.
+ * An extension point: the hooks through which a feature decides whether, when and from where the primary loads a key
+ * (`member/feature.ts`). By default, every missing key is loaded from the origin at once.
  */
 import type { Cancel } from '../../base/ports/runtime.ts'
 import type { TombstoneTarget } from '../../store/range-tombstones.ts'
@@ -8,17 +8,20 @@ import type { RecordKey } from '../../store/scan.ts'
 import type { LoadResult } from './load-result.ts'
 
 export interface LoadRules {
-  /** False only for a key that the origin does not have. It is not loaded. */
+  /** False only if the origin certainly does not have the key. Such a key is not loaded. */
   mayExist(namespace: string, key: string): boolean
-  /** False while changes from outside of this mesh may still be on their way. No key may be denied then. */
+  /** False while changes from outside this mesh may still be in flight. A key filter must not deny any key then. */
   isInformed(): boolean
-  /** The origin does not have the last write of the key yet. A load would bring back the old value. */
+  /** True if the latest write of the key has not reached the origin yet, so that a load would return the old value. */
   isOriginWritePending(namespace: string, key: string): boolean
-  /** Calls `onEnd` when that is over, or when the key has moved. Undefined if no write is pending. */
+  /** Calls `onEnd` when the pending write has completed or the key has moved. Undefined if no write is pending. */
   whenWritten(namespace: string, key: string, onEnd: () => void): Cancel | undefined
-  /** Looks for the value outside of this mesh. `onEnd` gets undefined if there is none. Undefined if it does not look. */
+  /**
+   * Requests the value from outside this mesh, and calls `onEnd` with it, or with undefined if there is none. Returns
+   * undefined if it makes no request.
+   */
   askOutside(target: RecordKey, onEnd: (result: LoadResult | undefined) => void): Cancel | undefined
-  /** The longest TTL of a value whose load began at `beganMs`. A replica of a database may lag behind. */
+  /** The maximum TTL of a value whose load began at `beganMs`. It is short if a database replica may have lagged. */
   ttlMsMax(target: TombstoneTarget, beganMs: number): number
 }
 

@@ -1,14 +1,14 @@
 /**
- * Starts every loader that this member runs: as primary, under a lease, or without the primary. Each call first waits at
- * the gate, which limits the calls of the origin.
+ * Runs all loader calls of this member, whether it loads as primary, under a lease, or without the primary. Each call
+ * first queues at the gate, which limits the concurrent calls of the origin.
  *
- * With `loadMany`, keys that are missing at about the same time share a call. Only the call is shared. Each key has its
- * own load, with its own waiters, result and TTL. So a `get` of one of these keys joins its load.
+ * With `loadMany`, keys that miss at about the same time are batched into one call. Only the call is shared: each key
+ * has its own load, with its own waiters, result and TTL, and a `get` of that key joins it.
  *
- * Such a call takes keys for 2 ms, because the keys of one `getMany` arrive over several turns. A single missing key
- * waits that long too.
+ * A batch collects keys for 2 ms, because the keys of one `getMany` arrive over several turns. The cost is that a
+ * single missing key waits that long too.
  *
- * It also remembers whether the declared loader of each cache works in this process (loads.md F12).
+ * The runner also tracks whether the declared loader of each cache works in this process (loads.md F12).
  */
 
 import { assert } from '../../base/assert.ts'
@@ -41,23 +41,23 @@ import {
   threw
 } from './load-result.ts'
 
-const WINDOW_MS = 2
-/** Keys in one call. Further keys go into the next one. */
-const KEYS_MAX = 1_000
+const BATCH_WINDOW_MS = 2
+/** Maximum number of keys in one call of `loadMany`. Further keys go into the next batch. */
+const BATCH_KEYS_MAX = 1_000
 
 export interface OriginRun extends LoadRun {
   readonly urgency: Urgency
 }
 
-/** A load that waits at the gate or runs. */
+/** A load that is queued at the gate or running. */
 export interface RunningLoad {
   /** Never rejects. */
   readonly done: Promise<LoadResult>
-  /** No caller waits for the load any more. */
+  /** Aborts the load, because no caller waits for it any more. */
   abort(): void
-  /** Whether callers that have joined the load wait for it. Then it goes ahead of refreshes. */
+  /** Sets whether callers that joined the load later are waiting for it. If so, it has priority over refreshes. */
   setAwaited(isAwaited: boolean): void
-  /** The callers that began the load wait no more. Unless others do, it goes on as a refresh. */
+  /** Call it when the callers that started the load give up. Unless others wait, it gets the priority of a refresh. */
   demote(): void
   /** How much longer the load may go on without callers (loads.md F5). */
   unawaitedMs(): number
@@ -71,7 +71,7 @@ interface LoaderRunnerDeps extends LoadDeps {
 
 export class LoaderRunner {
   readonly #deps: LoaderRunnerDeps
-  /** Calls of `loadMany` that still take keys. */
+  /** Calls of `loadMany` that are still collecting keys. */
   readonly #openCalls: LoaderCall[] = []
   /** The namespaces whose declared loader succeeded when it last ran here. */
   readonly #workingLoaders = new Set<string>()
@@ -80,7 +80,10 @@ export class LoaderRunner {
     this.#deps = deps
   }
 
-  /** Whether this member may run its loader for other members. A process that has had no traffic may be a bad release. */
+  /**
+   * Whether this member may run its loader for other members. False until the loader has succeeded here, because a
+   * process that has had no traffic may be a bad release.
+   */
   hasWorkingLoader(namespace: string): boolean {
     return this.#workingLoaders.has(namespace)
   }
@@ -88,10 +91,11 @@ export class LoaderRunner {
   begin(run: OriginRun): RunningLoad {
     const call = this.#openCalls.find(open => open.accepts(run)) ?? this.#open(run)
     const load = call.add(run)
-    // A process that was paused reads many requests at once, and then finds that their callers have given up.
+    // The start is deferred, because a process that resumes from a stall reads many requests at once, and only then
+    // finds that their callers have given up.
     if (run.loader.loadMany === undefined) this.#deps.clock.defer(inThisContext<void>(() => call.start()))
     else if (call.isFull) this.#close(call)
-    void load.done.then(result => this.#ended(run, result))
+    void load.done.then(result => this.#reportResult(run, result))
     return {
       done: load.done,
       setAwaited: isAwaited => call.setAwaited(load, isAwaited),
@@ -102,28 +106,28 @@ export class LoaderRunner {
   }
 
   #open(run: OriginRun): LoaderCall {
-    const call = new LoaderCall(this.#deps, run, isWorking => this.#noteOutcome(run, isWorking))
+    const call = new LoaderCall(this.#deps, run, isWorking => this.#recordOutcome(run, isWorking))
     if (run.loader.loadMany === undefined) return call
     this.#openCalls.push(call)
-    call.disarm = this.#deps.clock.after(WINDOW_MS, () => this.#close(call))
+    call.cancelTimer = this.#deps.clock.after(BATCH_WINDOW_MS, () => this.#close(call))
     return call
   }
 
   #close(call: LoaderCall): void {
-    call.disarm()
+    call.cancelTimer()
     this.#openCalls.splice(this.#openCalls.indexOf(call), 1)
     call.start()
   }
 
-  /** The loader of a `getOrSet` says nothing about the declared one. */
-  #noteOutcome({ definition, loader }: OriginRun, isWorking: boolean): void {
+  /** Only the declared loader counts. The loader of a `getOrSet` is another function. */
+  #recordOutcome({ definition, loader }: OriginRun, isWorking: boolean): void {
     if (loader !== definition) return
     if (isWorking) this.#workingLoaders.add(definition.namespace)
     else this.#workingLoaders.delete(definition.namespace)
   }
 
-  /** A failure is also told here, because callers may get old values and see no error. */
-  #ended({ definition, key, encodedKey, reason }: OriginRun, result: LoadResult): void {
+  /** Counts the load. A failure is also emitted and logged, because callers may get stale values and see no error. */
+  #reportResult({ definition, key, encodedKey, reason }: OriginRun, result: LoadResult): void {
     const { self, cacheEvents, throttledLog } = this.#deps
     const { name: cache, namespace, counters } = definition
     const name = nameOf(result)
@@ -147,7 +151,7 @@ class KeyLoad {
   readonly run: OriginRun
   readonly done: Promise<LoadResult>
   settle: (result: LoadResult) => void = () => {}
-  chosen: StoreOptions = {}
+  storeOptions: StoreOptions = {}
   isWanted = true
   hasFirstCallers: boolean
   hasJoinedCallers = false
@@ -162,9 +166,9 @@ class KeyLoad {
 }
 
 /**
- * `signal` and `previous` are made only if the loader reads them. They are properties of the context itself, so that a
- * spread keeps them. All contexts share these getters. V8 makes those of an object literal in the old generation, where they
- * would keep their whole load in memory.
+ * `signal` and `previous` are created only if the loader reads them. They are own properties of the context, so that a
+ * spread keeps them. All contexts share these getters, because V8 allocates the getters of an object literal in the old
+ * generation, where they would keep their whole load alive.
  */
 const SIGNAL = lazy(({ aborter }) => aborter.signal)
 const PREVIOUS = lazy(({ deps, run }) => previousEntry(deps, run))
@@ -197,7 +201,7 @@ class LoaderCall {
   #beganMs: number | undefined
   #loads: KeyLoad[] = []
   #call: GatedCall | undefined
-  disarm: Cancel = () => {}
+  cancelTimer: Cancel = () => {}
 
   constructor(deps: LoaderRunnerDeps, { definition, loader }: OriginRun, onOutcome: (isWorking: boolean) => void) {
     this.#deps = deps
@@ -207,7 +211,7 @@ class LoaderCall {
   }
 
   get isFull(): boolean {
-    return this.#loads.length === KEYS_MAX
+    return this.#loads.length === BATCH_KEYS_MAX
   }
 
   accepts({ definition, loader }: OriginRun): boolean {
@@ -235,8 +239,9 @@ class LoaderCall {
   }
 
   /**
-   * A circuit breaker needs the result of each call. And behind a long queue, each call begins just before its callers give
-   * up. If these calls were aborted, the cache would stay cold. So a call may run for as long as it has waited.
+   * How much longer the call may run without callers (loads.md F5). With a circuit breaker it runs to its end, because
+   * the breaker needs its outcome. Otherwise it may run for as long as it was queued: behind a long queue, each call
+   * starts just before its callers give up, and aborting them all would keep the cache cold.
    */
   unawaitedMs(): number {
     if (this.#beganMs === undefined) return 0
@@ -247,8 +252,8 @@ class LoaderCall {
   }
 
   /**
-   * The call is aborted when no caller waits for any of its keys. That counts against the loader: if it hangs, and
-   * callers give up before `loadTimeout`, it never fails in another way.
+   * Aborts the load of one key, and the whole call when no key is left. An aborted call counts as a failure of the
+   * loader: if a loader hangs and its callers give up before `loadTimeout`, that is the only sign of it.
    */
   abort(load: KeyLoad): void {
     if (!load.isWanted) return
@@ -276,7 +281,7 @@ class LoaderCall {
     this.#beganMs = beganMs
     const call = (within: Within) =>
       callInTime(this.#deps, this.#definition, this.#aborter, async () => this.#callLoader(within))
-    const over = (tracing.load.hasSubscribers ? tracing.load.trace(this.#traced(), call) : call(directly))
+    const over = (tracing.load.hasSubscribers ? tracing.load.trace(this.#traceContext(), call) : call(directly))
       .then(results => {
         if (Array.isArray(results) || results instanceof Map) results.forEach(disregard)
         // Without one result for each key, it is unclear which result belongs to which key.
@@ -285,12 +290,15 @@ class LoaderCall {
         return this.#settleEach(results, clock.monotonic() - beganMs)
       })
       .catch((thrown: unknown) => this.#settleAll(threw(this.#definition, thrown)))
-    // The listeners of the signal may call the cache. So they run when the load has completed, and no read can join it.
-    const abort = (): void => void Promise.resolve().then(() => this.#aborter.abort(new Error(ABORTED.failure)))
+    // Listeners of the signal may call the cache. The abort is deferred until the load has ended, so that such a read
+    // cannot join it.
+    const abort = (): void => {
+      void Promise.resolve().then(() => this.#aborter.abort(new Error(ABORTED.failure)))
+    }
     return { over, abort }
   }
 
-  #traced(): TraceContext {
+  #traceContext(): TraceContext {
     const { name: cache } = this.#definition
     const [{ run }] = this.#loads as [KeyLoad]
     if (this.#loadMany !== undefined) return { cache, keys: this.#loads.length }
@@ -322,14 +330,14 @@ class LoaderCall {
       previous: (key: Key) => contextOf(key).previous,
       store: (key: Key, choice: Parameters<LoadContext['store']>[0]) => contextOf(key).store(choice)
     }
-    // A loader that sorted this list would give each key the row of another one.
+    // Results are matched to keys by position, so the list is frozen: sorting it would give each key the wrong row.
     return this.#loadMany(Object.freeze(keys), context, within)
   }
 
   #contextOf(load: KeyLoad): LoadContext {
     const { run } = load
     const store: LoadContext['store'] = choice => {
-      load.chosen = chosenOf(run.definition, choice, load.chosen)
+      load.storeOptions = chosenOf(run.definition, choice, load.storeOptions)
     }
     const context = { reason: run.reason, store }
     const source: ContextSource = { deps: this.#deps, run, aborter: this.#aborter }
@@ -339,11 +347,15 @@ class LoaderCall {
     return context as LoadContext
   }
 
-  /** Returns the outcome for the circuit breaker. A few bad rows do not show that the origin fails. */
+  /**
+   * Returns the outcome for the circuit breaker: `failed` only if every key failed, as a few bad rows are no outage.
+   */
   #settleEach(values: readonly unknown[], loadMs: number): 'ok' | 'failed' {
     // A hole in the array is a missing row.
     const errors = Array.from(values, value => (value instanceof Error ? threw(this.#definition, value) : undefined))
-    this.#settle(({ run, chosen }, index) => errors[index] ?? loaded(this.#deps, run, values[index], chosen, loadMs))
+    this.#settle(
+      ({ run, storeOptions }, index) => errors[index] ?? loaded(this.#deps, run, values[index], storeOptions, loadMs)
+    )
     return errors.every(error => error !== undefined && isLoaderFailure(error)) ? 'failed' : 'ok'
   }
 
@@ -352,7 +364,7 @@ class LoaderCall {
     return isLoaderFailure(result) ? 'failed' : 'ok'
   }
 
-  /** One answer shows that the loader works, even if other keys of the call have failed. */
+  /** One answer of the origin shows that the loader works, even if other keys of the call have failed. */
   #settle(resultOf: (load: KeyLoad, index: number) => LoadResult): void {
     let isWorking: boolean | undefined
     for (const [index, load] of this.#loads.entries()) {

@@ -1,6 +1,6 @@
 /**
- * The loads that this member coordinates. The primary has at most one open load for each key, with any number of
- * waiters.
+ * The table of loads in flight that this member coordinates, like singleflight in groupcache. The primary has at most
+ * one open load for each key, and any number of callers can wait for it.
  *
  *   open ─▶ leased to a worker: this member or a caller
  *              ├─ the result arrives                ─▶ stored, and the waiters get it
@@ -8,9 +8,9 @@
  *              ├─ the loader fails                  ─▶ leased once more, to a caller in another process
  *              └─ the holder is lost                ─▶ leased to the next worker
  *
- * The lease has a version, and the result is stored under it. A change of the key or the loss of the partition closes
- * the load (loads.md F1). Earlier callers still get the result, and later ones begin a new load. So a load never undoes
- * a later write:
+ * The lease has a version, and the result is stored under that version. A change of the key or the loss of the
+ * partition *closes* the load (loads.md F1): its waiters still get the result, but it is not stored, and later callers
+ * start a new load. A load therefore never undoes a later write:
  *
  *   1. lease v1 ─ the loader reads the old row ─ delete v2 ─ the result arrives: the load is closed, nothing is stored.
  *   2. lease v1 ─ delete v2 ─ a get arrives: no load is open, so it begins one with v3.
@@ -35,7 +35,10 @@ export interface Waiter {
 const NO_PARTITION = -1
 const STALE_TAGS_MAX = 1_024
 
-/** With `load.stop = () => {}`, V8 would make each function in the old generation, and keep its whole load there. */
+/**
+ * A shared no-op. With `load.stop = () => {}`, V8 would allocate each closure in the old generation, where it would
+ * keep its whole load alive.
+ */
 export function doNothing(): void {}
 
 export class PendingLoad {
@@ -51,23 +54,26 @@ export class PendingLoad {
   stamp = 0
   /** The member that runs the loader. Undefined if this member runs it. */
   holder: PeerId | undefined
-  /** The cache itself wants a fresh value, so the load goes on without waiters. */
+  /** True for a background refresh, which continues without waiters. */
   background = false
-  /** A source outside of the mesh was asked for the value. */
-  hasAskedOutside = false
-  /** Tags that were invalidated softly since the load began. A value with one of them is not stored. */
+  /** True once the value has been requested from outside the mesh. A load does that at most once. */
+  hasRequestedOutside = false
+  /** Tags that were softly invalidated since the load began. A value with one of them is not stored (loads.md F3). */
   readonly staleTags: string[] = []
   /** False if the key was changed or has moved. */
   isOpen = true
-  /** The last waiter that has left. It decides who loads, if another region answers only after that. */
+  /**
+   * The last waiter that has left. If another region replies only after that, it determines whether this member may run
+   * its loader.
+   */
   lastWaiter: Waiter | undefined
   /** The member in which the first attempt has failed. Undefined unless this is the second attempt (loads.md F6). */
   firstFailedAt: PeerId | undefined
-  /** Stops the timer of the lease, the loader, or the wait for another load. */
+  /** Cancels whatever the load is waiting for: the lease timer, the loader, another region or another load. */
   stop: () => void = doNothing
-  /** See `Running.setAwaited`. */
+  /** See `RunningLoad.setAwaited`. */
   setAwaited: (isAwaited: boolean) => void = doNothing
-  /** See `Running.unawaitedMs`. */
+  /** See `RunningLoad.unawaitedMs`. */
   unawaitedMs: (() => number) | undefined
 
   constructor(namespace: string, key: string, partition: number, reason: LoadReason, beganMs: number) {
@@ -79,12 +85,12 @@ export class PendingLoad {
     this.beganMs = beganMs
   }
 
-  /** The load runs here without the primary. */
+  /** True for a *local load*, which serves callers that cannot reach the primary. Its result is not stored. */
   get isLocal(): boolean {
     return this.partition === NO_PARTITION
   }
 
-  /** The callers that wait, as far as this member knows. The holder of a lease is one, unless the load is a refresh. */
+  /** The number of waiting callers known to this member. A lease holder counts, except in a background refresh. */
   get callers(): number {
     return this.waiters.size + (this.holder === undefined || this.background ? 0 : 1)
   }
@@ -93,14 +99,14 @@ export class PendingLoad {
 export class SingleFlight {
   readonly #open = new HighChurnMap<string, PendingLoad>()
   readonly #leasedLoads = new HighChurnMap<number, PendingLoad>()
-  /** The open loads that run here without the primary. */
+  /** The open local loads (see `PendingLoad.isLocal`). */
   readonly #local = new HighChurnMap<string, PendingLoad>()
 
   get size(): number {
     return this.#leasedLoads.size
   }
 
-  /** Loads that callers wait for. A member that leaves finishes them first. */
+  /** The number of loads that callers are waiting for. A leaving member finishes them first. */
   get awaited(): number {
     let count = 0
     for (const { callers } of this.#leasedLoads.values()) if (callers > 0) count++
@@ -109,7 +115,7 @@ export class SingleFlight {
 
   /** The load that a new caller may join. */
   openLoad(namespace: string, key: string): PendingLoad | undefined {
-    // Every write asks, and mostly no load runs.
+    // Every write calls this, usually with no load in flight, so the name is built only if needed.
     return this.#open.size === 0 ? undefined : this.#open.get(recordName(namespace, key))
   }
 
@@ -123,7 +129,10 @@ export class SingleFlight {
     return load
   }
 
-  /** For callers that cannot reach the primary. It closes an earlier such load, which is too old for them. */
+  /**
+   * Starts a load for callers that cannot reach the primary. It closes an earlier local load of the key, which is too
+   * old for them.
+   */
   beginLocal(namespace: string, key: string, reason: LoadReason, nowMs: number): PendingLoad {
     this.#close(this.localLoad(namespace, key))
     const load = new PendingLoad(namespace, key, NO_PARTITION, reason, nowMs)
@@ -143,18 +152,21 @@ export class SingleFlight {
     return this.#leasedLoads.get(stamp)
   }
 
-  /** The key was changed, so no caller joins its loads any more, and their results are not stored. */
+  /** Closes the loads of a key that has changed: no further caller joins them, and their results are not stored. */
   fence(namespace: string, key: string): void {
     this.#close(this.openLoad(namespace, key))
     this.#close(this.localLoad(namespace, key))
   }
 
-  /** The same for all loads that a soft clear concerns, or whose partition has moved. */
+  /** Closes all matching loads, after a soft clear or when their partition has moved. */
   fenceMatching(matches: (load: PendingLoad) => boolean): void {
     for (const load of this.#openLoads()) if (matches(load)) this.#close(load)
   }
 
-  /** The tags of a value are known only when its load completes. A load that has too many to remember is closed. */
+  /**
+   * Records softly invalidated tags in each matching load, because the tags of its value are known only when it
+   * completes. A load that would exceed `STALE_TAGS_MAX` is closed instead.
+   */
   noteStaleTags(matches: (load: PendingLoad) => boolean, tags: readonly string[]): void {
     for (const load of this.#openLoads().filter(matches)) {
       if (load.staleTags.length + tags.length > STALE_TAGS_MAX) this.#close(load)
@@ -162,7 +174,7 @@ export class SingleFlight {
     }
   }
 
-  /** The load has a result, or no caller waits for it. */
+  /** Stops and removes a load, because it has a result or no caller waits for it any more. */
   end(load: PendingLoad): void {
     load.stop()
     this.#close(load)
