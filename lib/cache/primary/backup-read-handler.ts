@@ -1,10 +1,10 @@
 /**
- * Answers reads from the copies that this member keeps as a backup (requests.md Q2).
+ * Serves reads from the replicas that this member keeps as a backup (requests.md Q2).
  *
- * A backup begins no refresh and stores no load, because the primary decides about that. If the primary cannot be
- * reached, a backup coordinates one load of a missing value for all callers: it runs its own loader, or grants the first
- * caller a lease (loads.md F12). They share the load, and its result for two seconds. If this member becomes primary, it
- * uses that result or joins the load (loads.md F4).
+ * A backup starts no refresh and stores no loaded value, because only the primary may. But if the primary is
+ * unreachable, it coordinates one load of a missing value for all callers: it runs its own loader, or grants the first
+ * caller a lease (loads.md F12). Callers share that load and its result for two seconds. If this member then becomes
+ * primary, it reuses the result or joins the load (loads.md F4).
  */
 import { decodeKey } from '../../base/codec/keys.ts'
 import type { Cancel } from '../../base/ports/runtime.ts'
@@ -34,20 +34,21 @@ export class BackupReadHandler {
     deps.server.handle('readBackup', (peer, request, respond) => this.#read(peer, request, respond))
   }
 
-  /** The value for a read, stale or not. Undefined if there is none, or if the copy may be too old. */
+  /** The reply with the stored value, fresh or stale. Undefined if there is none, or if the replica may be too old. */
   hitFor(request: BackupRead): MessageOf<'hit'> | undefined {
     const { namespace, key, freshness, seenStamp, mayLoad } = request
     const { primary, replicator, meshClock } = this.#deps
     const found = freshness === 'refresh' ? undefined : primary.stored(namespace, key)
     if (found === undefined || !replicator.isCopyUsable(found.partition, mayLoad)) return undefined
-    // `seenStamp` can belong to another key. So an older record will do, if the copy has all changes up to there.
+    // `seenStamp` is per partition, and may belong to another key. An older record is therefore acceptable if this
+    // replica has all changes up to that stamp (requests.md Q6).
     const isRecent = found.stamp >= seenStamp || replicator.copiedUpTo(found.partition) >= seenStamp
     if (!isRecent) return undefined
     const nowMs = meshClock.now()
     return isGoodEnough(found, request, nowMs) ? storedReply(found, freshUntil(found) <= nowMs) : undefined
   }
 
-  /** This member has a later version of the key itself. */
+  /** Whether this member holds a later version of the key than `stamp`. */
   isOutdated(namespace: string, key: string, stamp: number): boolean {
     return this.#deps.store.stampOf(namespace, key) > stamp
   }

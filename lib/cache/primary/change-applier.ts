@@ -1,6 +1,7 @@
 /**
- * Makes changes to the keys that this member is primary of. Each one takes a single turn, so nothing else happens to the
- * record between read and write. The result has the reply and the record that was written. `Primary` tells others of it.
+ * Applies changes to the keys that this member is primary of. Each change takes a single turn of the event loop, so it
+ * is atomic. It returns the reply and the record that was written, which `Primary` passes on to the backups and the
+ * near caches.
  */
 import { NO_BYTES } from '../../base/bytes.ts'
 import { decodeCount, encodeCount, isExact } from '../../base/codec/numbers.ts'
@@ -35,17 +36,20 @@ import type { Store } from '../../store/store.ts'
 import type { LoadCoordinator } from '../loading/load-coordinator.ts'
 import { RowVersions } from './row-versions.ts'
 
-/** The touches of parallel requests overtake each other. A TTL that is shorter by so little is not worth a new version. */
+/**
+ * Concurrent touches can overtake each other, so that one shortens the TTL slightly. That is not worth a new version,
+ * and is ignored up to this share of the TTL.
+ */
 const TOUCH_SLACK_SHARE = 0.001
 const TOUCH_SLACK_MS_MAX = 1_000
 /**
- * Records that supersede older ones in a split may use this share of the tombstone capacity. The rest is for copies,
- * deletes and new values.
+ * Maximum share of the tombstone capacity for records that supersede older ones during a split (deletes.md T1). The
+ * rest is left for copies, deletes and new values.
  */
 const SPLIT_TOMBSTONE_SHARE_MAX = 1 / 4
 /**
- * A value whose TTL is `tombstoneTtl` needs no `supersedesUntilMs`, although the clock has moved since its expiry was
- * set.
+ * A record gets `supersedesUntilMs` only if that is at least this long after its expiry. One whose TTL equals
+ * `tombstoneTtl` thus gets none, although the clock has advanced since its expiry was computed.
  */
 const SUPERSEDES_MS_MIN = 100
 
@@ -56,15 +60,15 @@ export interface Target {
   readonly backups?: number
 }
 
-/** How the record of a change is marked. */
+/** Additional attributes for the record that a change writes. */
 export interface Mark {
-  /** The tombstone of a delete keeps this string. */
+  /** Stored as the bytes of the tombstone, if the change is a delete. */
   readonly note?: string
   readonly isForRegions: boolean
-  /** The mode of the record if no member has declared the cache. Without one, no region hears of it. */
+  /** The region mode to use if no member has declared the cache. By default, the record is sent to no region. */
   readonly regions?: StoredRecord['regions'] | undefined
   readonly negative?: boolean
-  /** Undefined for a new one. */
+  /** The stamp of the record. By default, it gets a new one. */
   readonly stamp?: number | undefined
 }
 
@@ -77,27 +81,30 @@ export interface Made<Reply = ChangeResult> {
 }
 
 /**
- * An extension point: the part of a feature in the changes of keys (`member/feature.ts`). A feature writes records with
- * the public methods of `ChangeApplier`.
+ * An extension point: the hooks through which a feature takes part in changes (`member/feature.ts`). A feature writes
+ * records with the public methods of `ChangeApplier`.
  */
 export interface ChangeRules {
-  /** Makes a change that the core does not know, or one that is for the origin too. Undefined if it is not its own. */
+  /**
+   * Applies a change that the core does not implement, or that also goes to the origin. Undefined if the change belongs
+   * to another feature.
+   */
   make?(change: Change): Made | undefined
-  /** Refuses a change that needs the old value, if that value may still be on its way. */
+  /** Refuses a change that depends on the old value, if that value may still be in flight. */
   refusal?(namespace: string): ChangeAnswer | undefined
-  /** A change that was made, maybe by another member, has come again. A refusal takes the place of its reply. */
+  /** Called for the retry of a change that this or another member has applied. A refusal replaces the saved reply. */
   repeated?(change: Change, reply: ChangeResult): ChangeAnswer | undefined
-  /** The key is being deleted, or made stale. */
+  /** Called before a key is deleted or made stale. */
   removing?(request: ChangeOf<'remove'>): void
-  /** The change can never write, so it may run again. The deduplication table does not keep its reply. */
+  /** True for a read-only change that may run again on a retry. The deduplication table does not keep its reply. */
   isRepeatable?(change: Change, reply: ChangeResult): boolean
   readonly queue?: ChangeQueue
 }
 
-/** Puts changes of other members off until a later turn. */
+/** Defers changes from other members to a later turn (requests.md Q10). */
 export interface ChangeQueue {
   mustWait(peer: PeerId, change: Change): boolean
-  /** False if there is no space. */
+  /** False if the queue is full. */
   add(peer: PeerId, signed: SignedChange, make: () => void): boolean
 }
 
@@ -113,7 +120,7 @@ export interface ChangeApplierDeps
 export class ChangeApplier {
   readonly rowVersions: RowVersions
   readonly #deps: ChangeApplierDeps
-  /** The tombstones that the superseding records of this split will leave. */
+  /** Total size of the tombstones that the superseding records of the current split will leave. */
   #splitTombstoneBytes = 0
 
   constructor(deps: ChangeApplierDeps) {
@@ -122,7 +129,7 @@ export class ChangeApplier {
   }
 
   make(change: Change, mark: Mark): Made {
-    if ('origin' in change && change.origin !== 'none') return this.#makeByFeature(change)
+    if ('origin' in change && change.origin !== 'none') return this.#applyByFeature(change)
     switch (change.type) {
       case 'write':
         return this.write(change, mark)
@@ -135,11 +142,11 @@ export class ChangeApplier {
       case 'add':
         return this.#add(change)
       default:
-        return this.#makeByFeature(change)
+        return this.#applyByFeature(change)
     }
   }
 
-  #makeByFeature(change: Change): Made {
+  #applyByFeature(change: Change): Made {
     for (const rules of this.#deps.changeRules) {
       const made = rules.make?.(change)
       if (made !== undefined) return made
@@ -156,7 +163,7 @@ export class ChangeApplier {
     return { reply: { type: 'written', stamp: record.stamp }, record }
   }
 
-  /** Deletes the key, even if it has no value here. A running load may be about to bring one. */
+  /** Writes a tombstone even if the key has no value here, because a load in flight may be about to store one. */
   remove(request: ChangeOf<'remove'>, mark = OWN_CHANGE): Made<MessageOf<'removed'>> {
     const stamp = this.rowVersions.stampOf(request)
     if (stamp !== undefined) return only({ type: 'removed', existed: false, stamp })
@@ -168,14 +175,18 @@ export class ChangeApplier {
   #remove(request: ChangeOf<'remove'>, mark: Mark): Made<MessageOf<'removed'>> {
     const found = this.valueAt(request)
     for (const rules of this.#deps.changeRules) rules.removing?.(request)
-    // A new version of an old value would win over the one that others wrote during a stall (requests.md Q8).
+    // After a stall, a value that may be outdated is deleted outright. A soft delete would give it a new version, which
+    // would win over what other members wrote during the stall (requests.md Q8).
     if (request.soft && found !== undefined && !this.#deps.topology.losses.mayBeReplaced(found))
       return this.#soften(request, found, mark)
     const record = this.delete(request, mark)
     return { reply: { type: 'removed', existed: found !== undefined, stamp: record.stamp }, record }
   }
 
-  /** Makes the value stale. The new version tells near caches, running loads and comparisons of it (deletes.md T6). */
+  /**
+   * Makes the value stale. It gets a new version, so that near caches, loads in flight and comparisons detect the
+   * change (deletes.md T6).
+   */
   #soften(request: ChangeOf<'remove'>, found: StoredRecord, mark: Mark): Made<MessageOf<'removed'>> {
     const nowMs = this.#deps.meshClock.now()
     const existed = freshUntil(found) > nowMs
@@ -197,22 +208,24 @@ export class ChangeApplier {
   }
 
   /**
-   * The value is the same, so its version stays. But of two records with one version, the later expiry wins. So an
-   * earlier expiry needs a new version (clock.md C3). `supersedesUntilMs` needs none, because it comes from older versions.
+   * Changes the expiry of a value, normally without changing its version. But of two records with the same version the
+   * later expiry wins, so an earlier expiry needs a new version (clock.md C3). `supersedesUntilMs` needs none, because
+   * it derives from older versions.
    */
   #touch(request: ChangeOf<'touch'>): Made {
     const { store, versions } = this.#deps
-    const touched = this.#touched(request)
+    const touched = this.#planTouch(request)
     if (touched === undefined) return only({ type: 'touched', existed: false })
     const { found, expiry } = touched
     const reply = { type: 'touched', existed: true } as const
     const regions = versions.regionsOf(request.namespace) ?? found.regions
-    // The value is the same, so only regions with a copy of it must hear of the new expiry.
+    // The value is unchanged, so the new expiry is sent only to regions that hold a copy of it.
     const isCopied = sendsValues(regions)
     if (expiry.expiresAtMs < found.expiresAtMs)
       return { reply, record: this.put(request, 'value', found.bytes, expiry, { isForRegions: isCopied, regions }) }
     const isForRegions = isCopied || store.isUnacknowledged(request.namespace, request.key)
-    // With fewer backups this version would count as evicted, and the remaining backups might drop it too (replication.md P7).
+    // Never reduce the number of backups: this version would count as evicted, and the remaining backups might drop it
+    // too (replication.md P7).
     const backups = Math.max(found.backups, request.backups)
     const record = store.superseding({ ...found, ...expiry, isForRegions, regions, backups }, found)
     return { reply, record: store.put(record) ? record : undefined }
@@ -220,24 +233,24 @@ export class ChangeApplier {
 
   /** True if this `touch` would give the value a new version. */
   shortens(request: ChangeOf<'touch'>): boolean {
-    const touched = this.#touched(request)
+    const touched = this.#planTouch(request)
     return touched !== undefined && touched.expiry.expiresAtMs < touched.found.expiresAtMs
   }
 
   /** The fresh value, and its expiry after this `touch`. */
-  #touched(request: ChangeOf<'touch'>): { readonly found: StoredRecord; readonly expiry: Expiry } | undefined {
+  #planTouch(request: ChangeOf<'touch'>): { readonly found: StoredRecord; readonly expiry: Expiry } | undefined {
     const { meshClock, versions } = this.#deps
     const found = this.valueAt(request)
     // A stale value may come from a soft delete, and must not become fresh again.
     if (found === undefined || freshUntil(found) <= meshClock.now()) return undefined
     const ofCache = keepTermsOf(versions.declared(request.namespace), NO_TAGS)
-    const asked = expiryWithTtl(found, meshClock.now(), request.ttlMs, ofCache)
-    const cutMs = found.expiresAtMs - asked.expiresAtMs
+    const requested = expiryWithTtl(found, meshClock.now(), request.ttlMs, ofCache)
+    const cutMs = found.expiresAtMs - requested.expiresAtMs
     const isSlight = cutMs > 0 && cutMs <= Math.min(request.ttlMs * TOUCH_SLACK_SHARE, TOUCH_SLACK_MS_MAX)
-    return { found, expiry: isSlight ? expiryWithTags(found) : asked }
+    return { found, expiry: isSlight ? expiryWithTags(found) : requested }
   }
 
-  /** The TTL begins with the first `add`, so that the window of a rate limiter ends. */
+  /** Only the first `add` sets the TTL. If later ones extended it, the window of a rate limiter would never end. */
   #add(request: ChangeOf<'add'>): Made {
     const { namespace, key, by, ttlMs } = request
     const found = this.valueAt(request)
@@ -252,7 +265,7 @@ export class ChangeApplier {
     return { reply: { type: 'added', done: true, value: before + by, expiresAtMs, stamp: record.stamp }, record }
   }
 
-  /** The value of a key, unless it is only known to be missing. */
+  /** The stored value of a key. A negative entry, which caches a missing row, counts as no value. */
   valueAt({ namespace, key }: Target): StoredRecord | undefined {
     const found = this.#deps.store.value(namespace, key, this.#deps.meshClock.now())
     return found?.negative === true ? undefined : found
@@ -262,7 +275,7 @@ export class ChangeApplier {
     return expiryFrom(this.#deps.meshClock.now(), ttlMs, keep)
   }
 
-  /** This is checked first, so a refused change has no effect. */
+  /** The refusal for a value that is too large. Call it before writing, so that a refused change has no effect. */
   excess(namespace: string, key: string, bytes: Uint8Array, { lifetime }: Expiry): MessageOf<'tooLarge'> | undefined {
     const excess = this.#deps.store.excess(namespace, { key, bytes, lifetime })
     return excess && { type: 'tooLarge', ...excess }
@@ -307,8 +320,9 @@ export class ChangeApplier {
   }
 
   /**
-   * The other side of a split may have an older value that this side has never seen (deletes.md T1). The tombstones must
-   * cause no eviction, because each one would cost that side its earlier writes (P7).
+   * During a split, the other side may have an older value that this side has never seen, so a new record supersedes
+   * older ones for `tombstoneTtl` (deletes.md T1). The tombstones that such records leave are capped, because evicting
+   * one would cost the other side its earlier writes (replication.md P7).
    */
   #supersedingInSplit(namespace: string, key: string, expiry: Expiry): Expiry {
     const { topology, meshClock, store, tombstoneTtlMs } = this.#deps
@@ -327,8 +341,8 @@ export class ChangeApplier {
   }
 
   /**
-   * Keeps an unacknowledged cross-region change as a tombstone, before a record that is not for other regions replaces
-   * it (regions.md R3).
+   * Call it before writing a record that is not sent to other regions. If that record replaces a change that they have
+   * not acknowledged, the change is kept as a tombstone under another key (regions.md R3).
    */
   setAside(namespace: string, key: string): void {
     const { store } = this.#deps
@@ -339,28 +353,28 @@ export class ChangeApplier {
   keepAside(change: StoredRecord): void {
     const { store, meshClock, replicator, tombstoneTtlMs } = this.#deps
     const record = { ...tombstoneFor(change, meshClock.now() + tombstoneTtlMs), key: ASIDE + change.key }
-    // `put` would refuse it under a range tombstone.
+    // This bypasses `put`, which would refuse a record that a range tombstone covers.
     store.follow({ position: store.lastPosition(record.partition) + 1, record }, meshClock.now())
     replicator.changed(record)
   }
 }
 
 /**
- * A value that has expired already deletes the one before it (deletes.md T1). A transaction deletes in this way. A comparison
- * that expects no value has nothing to delete.
+ * Whether the change writes an already expired value, which deletes the previous one (deletes.md T1). This is how a
+ * transaction deletes. A comparison that expects no value has nothing to delete.
  */
 export function isEndedWrite(change: Change): boolean {
   const mayReplace = change.type === 'write' || (change.type === 'compareAndSet' && change.expectedStamp !== 0)
   return mayReplace && change.ttlMs === ELAPSED_MS && change.origin === 'none'
 }
 
-/** A command or a write has deleted the value. Only the primary knows that of a command. */
+/** Whether a command or a write has deleted the value. For a command, only the primary's reply shows that. */
 export function isDeleteInEffect(change: Change, reply: ChangeAnswer): boolean {
   if (reply.type === 'applied') return reply.effect === 'deleted'
   return isEndedWrite(change) && (reply.type !== 'compared' || reply.done)
 }
 
-/** A reply without a record. */
+/** The result of a change that wrote nothing. */
 export function only<Reply>(reply: Reply): Made<Reply> {
   return { reply, record: undefined }
 }

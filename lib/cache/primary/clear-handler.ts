@@ -1,15 +1,16 @@
 /**
- * Clears a cache, a part of it, or some tags at this member (deletes.md T4). A clear has a stamp, so it may arrive twice.
+ * Applies the clear of a cache, a prefix or some tags at this member (deletes.md T4). A clear carries its stamp, so it
+ * is safe to receive it twice.
  *
- *   clear      ─▶ a range tombstone: older records are dead, and a running load finds it when it completes (loads.md F3)
- *   soft clear ─▶ tell running loads ─▶ a soft delete for each key (`soft-clear-runner.ts`) ─▶ reply after the last one
+ *   clear      ─▶ a range tombstone: it covers older records, and running loads check it at their end (loads.md F3)
+ *   soft clear ─▶ mark running loads ─▶ a soft delete for each key (`soft-clear-runner.ts`) ─▶ reply after the last one
  *
- * The reply waits for the holders of near copies that this member has told of the clear (near-cache.md N3).
+ * The reply waits until the holders of near copies have confirmed this member's invalidations (near-cache.md N3).
  *
- * A clear also deletes the old values that have got a version above its tombstone meanwhile (`derived-values.ts`).
+ * A clear also deletes old values that got a version above its tombstone between its rounds (`derived-values.ts`).
  *
- * A soft clear waits for partitions that are syncing. Its reply names the view in which it has reached all own partitions.
- * If the view has changed meanwhile, or records have not come, it names no view, and the caller asks again.
+ * A soft clear waits for syncing partitions. Its reply names the view in which it has covered all partitions of this
+ * member. If the view changed meanwhile, or records did not arrive in time, it names no view, and the caller retries.
  */
 
 import { isInRange, rangeOf } from '../../base/codec/keys.ts'
@@ -42,15 +43,15 @@ export interface ClearHandlerDeps extends Pick<Context, 'clock' | 'meshClock' | 
 
 type Clear = MessageOf<'clear'>
 
-/** The records that a clear concerns. */
+/** The records that a clear selects. */
 interface Selection {
   readonly hasKey: (name: RecordKey) => boolean
-  /** A record needs one of them. Undefined if its tags do not count. */
+  /** A record is selected only if it has one of these tags. Undefined if the clear is not by tag. */
   readonly tags: readonly string[] | undefined
 }
 
 export class ClearHandler {
-  /** A soft clear begins. The store does not get this tombstone, but it tells which values are old. */
+  /** Emitted when a soft clear begins, with a tombstone that describes what it selects. The store does not get it. */
   readonly softened = new Signal<RangeTombstone>()
   readonly #deps: ClearHandlerDeps
   readonly #softClearRunner: SoftClearRunner
@@ -74,7 +75,7 @@ export class ClearHandler {
     }
   }
 
-  /** The caller only asks for the clock of this member, which comes with the reply. */
+  /** In the first round, the caller only needs this member's clock, which travels with the reply. */
   #firstRound(clear: Clear, respond: Respond): void {
     const { primary, meshClock, topology } = this.#deps
     this.#endBackoffs(clear)
@@ -85,7 +86,7 @@ export class ClearHandler {
   #clear(clear: Clear, respond: Respond): void {
     this.#endBackoffs(clear)
     for (const tombstone of tombstonesOf(clear, this.#deps)) this.#deps.store.addRangeTombstone(tombstone)
-    this.#confirm(this.#removeDerived(clear), respond)
+    this.#replyWhenReplicated(this.#removeDerived(clear), respond)
   }
 
   #endBackoffs(clear: Clear): void {
@@ -93,7 +94,9 @@ export class ClearHandler {
     for (const { namespace, text } of tombstonesOf(clear, this.#deps)) this.#deps.loadBackoffs.cleared(namespace, text)
   }
 
-  /** A `touch` or an `add` may have overtaken the clear, and lifted an old value above its tombstone (deletes.md T4). */
+  /**
+   * Deletes old values that a `touch` or an `add` has lifted above the tombstone between the rounds (deletes.md T4).
+   */
   #removeDerived(clear: Clear): StoredRecord[] {
     const { primary, store, topology } = this.#deps
     const { hasKey, tags } = this.#selectionOf(clear)
@@ -108,13 +111,14 @@ export class ClearHandler {
     return removed
   }
 
-  /** Replies when the backups have these deletes. The range tombstone does not cover their copies of the values. */
-  #confirm(removed: readonly StoredRecord[], respond: Respond): void {
+  /** Replies once the backups have these deletes, because the range tombstone does not cover their copies either. */
+  #replyWhenReplicated(removed: readonly StoredRecord[], respond: Respond): void {
     const { replicator, store, topology } = this.#deps
-    let open = removed.length + 1
-    // A backup that stays silent does not confirm the clear either.
+    let pending = removed.length + 1
+    // A timeout counts as done too: a backup that stays silent will not confirm the clear itself either.
     const onEnd = (): void => {
-      if (--open === 0) respond({ type: 'cleared', viewHash: topology.viewHash() })
+      pending--
+      if (pending === 0) respond({ type: 'cleared', viewHash: topology.viewHash() })
     }
     if (removed.length > 0) respond({ type: 'waiting' })
     for (const { partition, namespace, key, backups } of removed) {
@@ -128,9 +132,9 @@ export class ClearHandler {
     const { primary, topology } = this.#deps
     const ranges = tombstonesOf(clear, this.#deps)
     const viewHash = topology.viewHash()
-    const hasCapacity = this.#softClearRunner.add(clear.namespace, ranges, isWhole => {
+    const hasCapacity = this.#softClearRunner.add(clear.namespace, ranges, isComplete => {
       this.#endBackoffs(clear)
-      respond({ type: 'cleared', viewHash: isWhole && viewHash === topology.viewHash() ? viewHash : NOBODY.hash })
+      respond({ type: 'cleared', viewHash: isComplete && viewHash === topology.viewHash() ? viewHash : NOBODY.hash })
     })
     if (!hasCapacity) return respond({ type: 'overloaded' })
     respond({ type: 'waiting' })
@@ -152,9 +156,10 @@ export class ClearHandler {
     const { primary, meshClock } = this.#deps
     if (record?.kind !== 'value' || record.expiresAtMs <= meshClock.now()) return
     const { namespace, key, backups } = record
-    // Another region may have replaced this copy with one that lacks the tag. That one must win.
+    // Another region may have replaced this copy with one that lacks the tag. That one must win, so the version rises
+    // by only one step (regions.md R4).
     const stamp = soft && sendsValues(record.regions) ? record.stamp + 1 : undefined
-    // The clear meets the other versions of the key too, and they may have other tags.
+    // The clear visits the other versions of the cache separately, because their values may have other tags.
     primary.removeInVersion({ namespace, key, soft, row: '', backups }, { isForRegions: true, stamp })
   }
 }

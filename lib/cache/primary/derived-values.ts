@@ -1,27 +1,29 @@
 /**
- * The values that a primary has made from earlier ones while a clear is under way (deletes.md T4). A `touch` or an `add` may
- * come between the two rounds of the clear. It gives an old value a version above that of the tombstone.
+ * Tracks the values that this primary derives from earlier ones while a clear is in progress (deletes.md T4).
+ *
+ * A `touch` or an `add` between the two rounds of a clear can give an old value a version above that of the tombstone.
+ * The value would survive the clear, so the second round looks it up here and deletes it.
  */
 
 import type { StoredRecord } from '../../store/record.ts'
 import { stampOf } from '../../store/version.ts'
 
-/** The second round of a clear has come by then. */
+/** Maximum time between the two rounds of a clear. */
 const ROUND_MS_MAX = 60_000
-/** The size of one list. It holds about 10,000 values with short keys. */
+/** Maximum size of one list: about 10,000 values with short keys. */
 const LIST_BYTES_MAX = 1024 * 1024
 const OVERHEAD_BYTES = 80
 
 type Derived = Pick<StoredRecord, 'namespace' | 'key' | 'stamp'>
 
 export class DerivedValues {
-  /** In the order of their versions. A full list replaces the one before it. */
+  /** Both are sorted by version. When the latest list is full, it replaces the previous one. */
   #lists: [full: Derived[], latest: Derived[]] = [[], []]
   #latestBytes = 0
-  /** No clear needs the values with a later version. So counters pay nothing in a mesh without clears. */
+  /** Later versions are not tracked, because no clear needs them. Without clears, counters thus have no overhead. */
   #untilStamp = 0
 
-  /** The first round of a clear has come. Its tombstone will cover all versions up to now. */
+  /** Call it in the first round of a clear, whose tombstone will cover all versions up to now. */
   clearBegan(nowMs: number): void {
     this.#untilStamp = stampOf(nowMs + ROUND_MS_MAX)
   }
@@ -39,7 +41,7 @@ export class DerivedValues {
     this.#latestBytes = 0
   }
 
-  /** The values that have got a version above `stamp`. */
+  /** The derived values with a version above `stamp`. */
   since(stamp: number): Derived[] {
     return this.#lists.flatMap(list => list.slice(list.findLastIndex(derived => derived.stamp <= stamp) + 1))
   }

@@ -1,19 +1,19 @@
 /**
- * Remembers the row version up to which each key was invalidated (deletes.md T7). So one change of a row drops one value,
- * even if it is reported repeatedly or out of order:
+ * Deduplicates invalidations by remembering the highest row version for which each key was invalidated (deletes.md T7).
+ * One change of a row then drops the value once, even if it is reported repeatedly or out of order:
  *
  *   1. the row is at 5 ─ invalidate 5: the value is dropped ─ a read loads row 5 ─ invalidate 5 again: nothing is done.
  *   2. the row is at 6 ─ invalidate 6: the value is dropped ─ a read loads row 6 ─ invalidate 5, late: nothing is done.
  *
- * An application invalidates a key after it has committed the row. A load that began before the invalidation is not
- * stored. So any later value comes from this version of the row or a higher one.
+ * This is safe because an application invalidates a key after it has committed the row, and a load that began before
+ * the invalidation is not stored. Any later value therefore comes from this version of the row or a higher one.
  *
- * Only the primary knows the row versions, and its backups do not. If it forgets one, a value is dropped once more,
- * which only costs a load. So it forgets a row version in all cases of doubt:
+ * Row versions are not replicated. Forgetting one only drops a value once more, which costs a load, so the primary
+ * forgets it whenever there is doubt:
  * - The key moves to another primary.
- * - Another member brings a record of the key. That record may come from an older row.
+ * - A record of the key arrives from another member. It may come from an older row.
  * - The cache is cleared.
- * - There are too many row versions, or `tombstoneTtl` is over.
+ * - There are too many row versions, or `tombstoneTtl` has passed.
  */
 import { LRUCache } from 'lru-cache'
 import { recordName } from '../../base/bytes.ts'
@@ -40,14 +40,14 @@ interface KnownRow {
 
 export class RowVersions {
   readonly #deps: RowVersionsDeps
-  /** With `max`, each member would take the memory for all rows at its start. */
+  /** Limited by `maxSize`, because `max` would preallocate the memory for all rows in every member. */
   readonly #rows = new LRUCache<string, KnownRow>({ maxSize: ROWS_MAX, sizeCalculation: () => 1 })
 
   constructor(deps: RowVersionsDeps) {
     this.#deps = deps
   }
 
-  /** The version of an earlier delete, if this row version or a higher one is known. Then nothing is left to do. */
+  /** If the request is a duplicate, the stamp of the earlier delete for the same or a higher row version. */
   stampOf({ namespace, key, row }: ChangeOf<'remove'>): number | undefined {
     if (row === '') return undefined
     const known = this.#rows.peek(recordName(namespace, key))
@@ -55,7 +55,7 @@ export class RowVersions {
     return isHigherRow(row, known.row) || this.#isCleared(known) ? undefined : known.stamp
   }
 
-  /** The key was deleted, in this version. */
+  /** Records the row version of a delete that was applied under `stamp`. */
   remember({ namespace, key, row }: ChangeOf<'remove'>, stamp: number): void {
     if (row === '') return
     const { meshClock, tombstoneTtlMs, topology } = this.#deps
@@ -64,12 +64,12 @@ export class RowVersions {
     this.#rows.set(name, { namespace, key, row, stamp, partition, untilMs: meshClock.now() + tombstoneTtlMs })
   }
 
-  /** Another member has brought a record of the key. */
+  /** Call it when a record of the key arrives from another member. */
   forget(namespace: string, key: string): void {
     this.#rows.delete(recordName(namespace, key))
   }
 
-  /** A clear may follow a reset of the origin, whose row versions then begin anew. */
+  /** A clear voids the row version, because it may follow a reset of the origin that restarts the numbering. */
   #isCleared({ namespace, key, stamp }: KnownRow): boolean {
     return this.#deps.store.tombstoneOver({ namespace, key, lifetime: undefined }, stamp) !== undefined
   }

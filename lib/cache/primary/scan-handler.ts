@@ -1,8 +1,9 @@
 /**
- * Lists the keys of this member in pages of whole partitions. So any member can continue with the next partition.
+ * Lists the keys that this member is primary of, in pages. A page consists of whole partitions, so the cursor is a
+ * partition number, and any member can continue from it.
  *
- * A key that exists the whole time is listed exactly once, also while partitions move: a page ends before a partition
- * whose records are still on their way, and the next page waits for them.
+ * A key that exists throughout the scan is listed exactly once, even while partitions move: a page ends before a
+ * partition that is still syncing, and the next page waits for its records.
  */
 import { isInRange, rangeOf } from '../../base/codec/keys.ts'
 import { PARTITIONS } from '../../cluster/placement/hash.ts'
@@ -12,13 +13,13 @@ import type { Replicator } from '../../replication/replicator.ts'
 import type { Store } from '../../store/store.ts'
 import { notPrimary } from './read-handler.ts'
 
-/** With so many keys or characters, no other partition follows. */
+/** Once a page has this many keys or characters, no further partition is added to it. */
 export const KEYS_PER_PAGE = 1_024
 const CHARACTERS_PER_PAGE = 16 * 1024
-/** A page also ends after it has looked at so many records. Few of them may be wanted, and reads wait for the page. */
+/** A page also ends after this many records were scanned, because few may match and the scan blocks reads. */
 const RECORDS_PER_PAGE = 32_768
 
-/** The records of a member that does not answer are left out after this time. */
+/** Maximum wait for a syncing partition. After that, the records of members that have not replied are left out. */
 export const SYNCING_MS_MAX = 1_500
 
 export interface ScanHandlerDeps extends Pick<Context, 'meshClock' | 'server' | 'stats' | 'topology'> {
@@ -47,8 +48,8 @@ export class ScanHandler {
     if (first === PARTITIONS || !replicator.whenReady(first, 'complete', SYNCING_MS_MAX, answer)) answer(true)
   }
 
-  /** `anyway` is a partition that is listed although it may lack records. */
-  #page(request: MessageOf<'keys'>, anyway: number): Reply {
+  /** `timedOutPartition` is listed even though it is syncing and may lack records. It is -1 if there is none. */
+  #page(request: MessageOf<'keys'>, timedOutPartition: number): Reply {
     const { store, stats, meshClock, topology, replicator } = this.#deps
     // The view determines which partitions a page covers, so both members need the same view.
     if (request.viewHash !== topology.viewHash()) return notPrimary(stats)
@@ -63,7 +64,7 @@ export class ScanHandler {
     for (let partition = request.partition; partition < PARTITIONS; partition++) {
       if (!topology.isPrimaryOf(partition)) continue
       const isFull = keys.length >= KEYS_PER_PAGE || characters >= CHARACTERS_PER_PAGE
-      const mustWait = partition !== anyway && replicator.isSyncing(partition)
+      const mustWait = partition !== timedOutPartition && replicator.isSyncing(partition)
       if (isFull || recordsSeen >= RECORDS_PER_PAGE || mustWait) return { type: 'page', keys, partition }
       recordsSeen += store.countOf(partition, 0)
       for (const key of store.keysIn(namespace, partition, commonPrefix, nowMs)) {

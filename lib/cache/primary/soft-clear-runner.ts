@@ -1,14 +1,14 @@
 /**
- * Carries out soft clears: the selected values become stale (deletes.md T6).
+ * Runs soft clears, which make the selected values stale (deletes.md T6).
  *
  * A range tombstone cannot do that, because each value needs a version and an expiry of its own. So this member walks
  * through its partitions in slices, and serves other requests in between. Values that are written or loaded meanwhile
  * may become stale too.
  *
- * The soft clears of a cache share one walk, which goes in a circle. A clear joins it where it is, and completes one lap
- * later. Each cache has a walk of its own, because a lap takes long if it changes many values.
+ * The soft clears of a cache share one circular walk. A clear joins at the current partition, and completes one lap
+ * later. Each cache has its own walk, because a lap that changes many values takes long.
  *
- * Not promised: that the backups know of the changes when a clear completes. They hear of them shortly after.
+ * A clear does not wait for the backups, which receive its changes shortly after.
  */
 
 import { PARTITIONS } from '../../cluster/placement/hash.ts'
@@ -20,10 +20,10 @@ import type { Store } from '../../store/store.ts'
 import { SYNCING_MS_MAX } from './scan-handler.ts'
 
 const WALKS_MAX = 16
-/** The ranges of one walk. They stay far below the limits at which `RangeTombstones` widens them. */
+/** Maximum size of the ranges of one walk. It is far below the limits at which `RangeTombstones` would widen them. */
 const RANGES_BYTES_MAX = 512 * 1024
 const RECORDS_PER_SLICE = 4_096
-/** Changing one record takes as long as reading so many. */
+/** The cost of changing one record, counted in records read. */
 const RECORDS_PER_CHANGE = 16
 const SLICE_PAUSE_MS = 1
 
@@ -33,13 +33,13 @@ export interface SoftClearRunnerDeps extends Pick<Context, 'clock' | 'stats' | '
   readonly soften: (record: StoredRecord | undefined) => void
 }
 
-/** `isWhole` is false if a partition was left out, because its records had not come, or this member was paused. */
-type OnEnd = (isWhole: boolean) => void
+/** `isComplete` is false if a partition was skipped, because it was still syncing or this member had stalled. */
+type OnEnd = (isComplete: boolean) => void
 
 interface RunningClear {
   readonly bytes: number
   readonly firstStep: number
-  /** Its waits for syncing partitions end then. */
+  /** The deadline for its waits for syncing partitions. */
   readonly waitsUntilMs: number
   readonly onEnd: OnEnd
 }
@@ -53,7 +53,7 @@ export class SoftClearRunner {
     this.#deps = deps
   }
 
-  /** Begins a clear in a later turn. False if there is no capacity for it. */
+  /** Schedules a clear, which starts in a later turn. False if there is no capacity for it. */
   add(namespace: string, ranges: readonly RangeTombstone[], onEnd: OnEnd): boolean {
     if (!this.#walks.has(namespace) && this.#walks.size < WALKS_MAX)
       this.#walks.set(namespace, new StoreScan(this.#deps, () => this.#walks.delete(namespace)))
@@ -67,8 +67,9 @@ class StoreScan {
   /** The oldest comes first. */
   readonly #running: RunningClear[] = []
   /**
-   * Finds the running clear that selects a record. The step of the walk stands for both the time and the stamp of a record.
-   * So a range with the stamp `firstStep + PARTITIONS` selects records for one lap, and then expires.
+   * The ranges of the running clears. This reuses the tombstone table, with the step of the walk as both its clock and
+   * the stamp of every record. A range with the stamp `firstStep + PARTITIONS` thus matches for exactly one lap, and
+   * then expires.
    */
   readonly #ranges: RangeTombstones
   #rangesBytes = 0
@@ -96,7 +97,7 @@ class StoreScan {
 
   #walk(): void {
     const { clock, topology, replicator } = this.#deps
-    // After a stall, others may have changed these keys. The callers ask again if they still wait.
+    // After a stall, other members may have changed these keys. Callers that are still waiting will retry.
     if (!topology.isCertain()) {
       // A skipped lap ends all running clears.
       this.#step += PARTITIONS
@@ -108,9 +109,9 @@ class StoreScan {
       if (oldest === undefined) return this.#onIdle()
       const partition = this.#step % PARTITIONS
       if (!topology.isPrimaryOf(partition)) continue
-      // A record that is here may be outdated. A soft delete would give it a version above that of the newer one.
+      // The records of a syncing partition may be outdated, and a soft delete would lift them above the newer ones.
       if (!replicator.isSyncing(partition)) recordsSeen += this.#softenIn(partition)
-      else if (this.#isWhole(oldest)) return this.#walkOnWhenSynced(partition, oldest.waitsUntilMs)
+      else if (this.#isComplete(oldest)) return this.#resumeWhenSynced(partition, oldest.waitsUntilMs)
       else this.#lastSkippedStep = this.#step
     }
     clock.after(SLICE_PAUSE_MS, () => this.#walk())
@@ -122,23 +123,26 @@ class StoreScan {
       const clear = running.shift() as RunningClear
       this.#ranges.expire(this.#step)
       this.#rangesBytes -= clear.bytes
-      clear.onEnd(this.#isWhole(clear))
+      clear.onEnd(this.#isComplete(clear))
     }
   }
 
-  #isWhole({ firstStep }: RunningClear): boolean {
+  #isComplete({ firstStep }: RunningClear): boolean {
     return this.#lastSkippedStep < firstStep
   }
 
-  #walkOnWhenSynced(partition: number, untilMs: number): void {
+  #resumeWhenSynced(partition: number, untilMs: number): void {
     const { clock, replicator } = this.#deps
     replicator.whenReady(partition, 'complete', Math.max(0, untilMs - clock.monotonic()), isReady => {
-      if (!isReady) this.#lastSkippedStep = this.#step++
+      if (!isReady) {
+        this.#lastSkippedStep = this.#step
+        this.#step++
+      }
       clock.defer(() => this.#walk())
     })
   }
 
-  /** Returns the work that it has done. Reading one record counts as 1. */
+  /** Returns the work done, counted in records read. */
   #softenIn(partition: number): number {
     const { store, soften } = this.#deps
     const count = store.countOf(partition, 0)

@@ -1,24 +1,26 @@
 /**
- * Makes writes at the primary of their key, from the request to the reply.
+ * Handles writes at the primary of their key, from the request to the reply: it deduplicates retries, applies the
+ * change, and waits for the backups and the holders of near copies.
  *
  *   the write id is known ─▶ the same reply again, if the write still counts ─────────────┐
  *   this member is not the primary ─▶ notPrimary                                          │
- *   the partition is syncing ─▶ wait for the records of others, and begin again            │
+ *   the partition is syncing ─▶ wait for the records of others, and start again           │
  *   it needs the old value, whose replicas are lost ─▶ replicasLost                       │
  *   it needs the old value, which a feature still waits for ─▶ its refusal                │
- *   otherwise ─▶ made here, and logged with its reply ────────────────────────────────────┤
+ *   otherwise ─▶ applied, and its reply is remembered ────────────────────────────────────┤
  *                                                                                         ▼
  *                                         ┌─ yes ─ do enough backups have it in time? ─ no ─▶ underReplicated
  *                                         ▼
  *      reply ◀─ yes ─ have the holders of near copies confirmed it in time, or lost their leases? ─ no ─▶ holderLate
  *
- * Before all that, a feature may put the change of another member off until a later turn (requests.md Q10).
+ * Before any of this, a feature may defer a change from another member to a later turn (requests.md Q10).
  *
- * A logged reply does not show that backups have the write. So a repeated write waits for them again. If others may have
- * gone on without this member, it waits for their records first, because they may replace what it was made on.
+ * A reply in the deduplication table does not prove that the backups have the write, so a retry waits for them again.
+ * If other members may have continued without this one, the retry first waits for their records, which may replace the
+ * value that the write was applied to.
  *
- * A backup may refuse a write, because others went on without this member and have written the key (replication.md P4). Then
- * a write that needs the old value is made again, from the top.
+ * A backup refuses a write if other members have continued without this one and have written the key
+ * (replication.md P4). A write that depends on the old value then starts again from the top.
  */
 
 import type { PeerId } from '../../base/ports/transport.ts'
@@ -44,11 +46,11 @@ import { type ChangeQueue, type ChangeRules, isDeleteInEffect, isEndedWrite } fr
 import type { Primary } from './primary.ts'
 import { notPrimary } from './read-handler.ts'
 
-/** The reply is sent this long before the deadline, because it has to travel. */
-const REPLY_MS = 20
-/** Replies that share a message. A command may return a large value. */
+/** Waits end this long before the caller's deadline, to leave time for the reply to arrive. */
+const REPLY_MARGIN_MS = 20
+/** Replies share a message until they exceed this size. The reply to a command can hold a large value. */
 const REPLIES_BYTES_MAX = 48 * 1024
-/** Missing backups that one reply names. */
+/** Maximum number of missing backups that a reply lists. */
 const MISSING_MAX = 16
 
 export interface WriteHandlerDeps
@@ -65,7 +67,10 @@ type OnAnswer = (answer: ChangeAnswer | MessageOf<'waiting'>) => void
 
 export class WriteHandler {
   readonly #deps: WriteHandlerDeps
-  /** Changes whose request has ended. A later copy may have been refused, and its caller told that nothing was done. */
+  /**
+   * Changes whose request has ended. They must not be applied any more: a retry may have been refused meanwhile, and
+   * the caller may have received an error that says that nothing was written.
+   */
   readonly #withdrawn = new WeakSet<SignedChange>()
 
   constructor(deps: WriteHandlerDeps) {
@@ -83,14 +88,14 @@ export class WriteHandler {
     const queue = this.#deps.changeRules.find(rules => rules.queue !== undefined)?.queue
     changes.forEach((signed, place) => {
       const onAnswer: OnAnswer = reply => answers.add(place, reply)
-      if (queue?.mustWait(peer, signed.change) === true) this.#putOff(queue, peer, signed, onAnswer, respond)
+      if (queue?.mustWait(peer, signed.change) === true) this.#defer(queue, peer, signed, onAnswer, respond)
       else this.handle(peer, signed, onAnswer)
     })
     answers.send()
   }
 
-  /** An error fails the whole request, as it does for a change that is made at once. */
-  #putOff(queue: ChangeQueue, peer: PeerId, signed: SignedChange, onAnswer: OnAnswer, endRequest: Respond): void {
+  /** Queues a change for a later turn. If it throws then, the whole request fails, as for an immediate change. */
+  #defer(queue: ChangeQueue, peer: PeerId, signed: SignedChange, onAnswer: OnAnswer, endRequest: Respond): void {
     const isQueued = queue.add(peer, signed, () => {
       try {
         if (!this.#withdrawn.has(signed)) this.handle(peer, signed, onAnswer)
@@ -102,14 +107,14 @@ export class WriteHandler {
   }
 
   /**
-   * Makes a write of this process that waits for nobody. Its caller has the reply within this turn and never repeats it, so
-   * it needs no id. Undefined if another member must be asked.
+   * The fast path for a local write that waits for no backup and no holder. It completes within this turn and is never
+   * retried, so it needs no id. Returns undefined if the write involves another member.
    */
   now(write: ChangeOf<'write'>): MessageOf<'written' | 'tooLarge'> | undefined {
     const { primary, replicator, topology, readLeases } = this.#deps
     const partition = topology.partitionOf(write.namespace, write.key)
     if (!topology.isPrimaryOf(partition) || !replicator.isCaughtUp(partition)) return undefined
-    // After a stall, another member may be primary, and this one has not heard of it yet.
+    // After a stall, another member may have become primary without this one having noticed yet.
     const isAlone = write.backupAcks === 0 && !isEndedWrite(write) && topology.isCertain() && topology.hearsEnough()
     if (!isAlone || !readLeases.isFree(write.namespace, write.key)) return undefined
     return primary.perform(write) as MessageOf<'written' | 'tooLarge'>
@@ -130,9 +135,9 @@ export class WriteHandler {
         const refusal = rules.repeated?.(change, known)
         if (refusal !== undefined) return respond(refusal)
       }
-      return this.#answer(writer, signed, partition, known, respond)
+      return this.#replyWhenAcknowledged(writer, signed, partition, known, respond)
     }
-    // On the smaller side of a split, this member may take itself for the primary (`minMembers`).
+    // On the smaller side of a split, this member may wrongly consider itself primary (`minMembers`).
     if (!topology.isPrimaryOf(partition) || !topology.hearsEnough()) return respond(notPrimary(stats))
     if (this.#waitForOthers(writer, signed, partition, respond, 'notPrimary')) return
     const needsValue = dependsOnTheValue(change) || this.#shortensUnknownValue(change, partition)
@@ -142,18 +147,19 @@ export class WriteHandler {
     const position = store.lastPosition(partition)
     if (!this.#mayRunAgain(change, reply))
       dedupTable.remember(id, reply, nowMs, { partition, namespace, key, position })
-    this.#answer(writer, signed, partition, reply, respond)
+    this.#replyWhenAcknowledged(writer, signed, partition, reply, respond)
   }
 
   #mayRunAgain(change: Change, reply: ChangeResult): boolean {
-    // The same id may come again, when the key is free.
+    // The caller may retry with the same id once the key is free.
     if (reply.type === 'keyBusy') return true
     return !hasChangedKey(reply) && this.#deps.changeRules.some(rules => rules.isRepeatable?.(change, reply))
   }
 
   /**
-   * Other members may have a newer value, or have made this write. False if there is no need to wait for them. `refusal` is
-   * the reply if that takes too long: `moved` if the write was made here before.
+   * Delays a write until the records of other members have arrived, because they may have a newer value, or may have
+   * applied this very write. Returns false if there is no need to wait. On a timeout the reply is `refusal`, which is
+   * `moved` if the write was already applied here.
    */
   #waitForOthers(
     writer: PeerId,
@@ -174,10 +180,10 @@ export class WriteHandler {
   }
 
   #leftMs({ id }: SignedChange): number {
-    return Math.max(1, id.untilMs - REPLY_MS - this.#deps.meshClock.now())
+    return Math.max(1, id.untilMs - REPLY_MARGIN_MS - this.#deps.meshClock.now())
   }
 
-  /** Undefined if the old value is known, so that a change can be made on it. */
+  /** The refusal for a change that depends on the old value. Undefined if that value is known. */
   #refusalOf(change: Change, partition: number): ChangeAnswer | undefined {
     const leftMs = this.#unknownMs(change, partition)
     if (leftMs > 0) return { type: 'replicasLost', leftMs }
@@ -188,7 +194,10 @@ export class WriteHandler {
     return undefined
   }
 
-  /** The old value would get a new version, and win over the one that others wrote during a stall (requests.md Q8). */
+  /**
+   * Whether a `touch` shortens the lifetime of a value that may be outdated. That would give the value a new version,
+   * which would win over what other members wrote during a stall (requests.md Q8).
+   */
   #shortensUnknownValue(change: Change, partition: number): boolean {
     if (change.type !== 'touch' || this.#unknownMs(change, partition) === 0) return false
     return this.#deps.primary.changeApplier.shortens(change)
@@ -205,8 +214,14 @@ export class WriteHandler {
     return topology.losses.unknownMs({ partition, backups, stamp, lifeMs, isPersisted })
   }
 
-  /** Gives the reply when enough backups have the change, and no near copy has the old value. */
-  #answer(writer: PeerId, signed: SignedChange, partition: number, reply: ChangeResult, respond: OnAnswer): void {
+  /** Sends the reply once enough backups have acknowledged the change, and no near copy can serve the old value. */
+  #replyWhenAcknowledged(
+    writer: PeerId,
+    signed: SignedChange,
+    partition: number,
+    reply: ChangeResult,
+    respond: OnAnswer
+  ): void {
     const { change } = signed
     const invalidations = this.#deps.readLeases.unconfirmedOf(change.namespace, change.key, writer)
     const succeed = (): void => this.#afterHolders(invalidations, signed, reply, respond)
@@ -221,7 +236,8 @@ export class WriteHandler {
       outbox.heldAnswerBytes -= answerBytes(reply)
       if (end === 'overtaken' && dependsOnTheValue(change)) return this.handle(writer, signed, respond)
       if (end === 'moved') return respond({ type: 'moved' })
-      // An overtaken write that needs no old value counts as made before the newer one, which has replaced it.
+      // An overtaken write that does not depend on the old value succeeds: it is ordered before the one that replaced
+      // it.
       if (end !== 'failed') return succeed()
       const { acked, wanted, missing } = confirmed
       const stamp = 'stamp' in reply ? reply.stamp : 0
@@ -229,7 +245,7 @@ export class WriteHandler {
     }
     const { namespace, key, backups } = change
     const write = { namespace, key, backups, backupAcks, position: store.lastPosition(partition) }
-    // The write is made, and the caller goes on waiting for backups.
+    // The write is applied. The reply `waiting` keeps the caller's request open while the backups acknowledge it.
     replicator.confirm(partition, write, this.#leftMs(signed), onEnd, () => respond({ type: 'waiting' }))
   }
 
@@ -243,17 +259,20 @@ export class WriteHandler {
   }
 }
 
-/** The answers to a request. Those of one turn share a message, unless they are large. Some may take longer. */
+/**
+ * Collects the replies to the changes of one request. Those that are ready in the same turn share a message, unless
+ * they are large. Later ones follow in further messages.
+ */
 class ReplyBatch {
   readonly #respond: Respond
-  #open: number
+  #pendingCount: number
   #replies: MessageOf<'changed'>['replies'][number][] = []
   #bytes = 0
-  #willSend = true
+  #isSendScheduled = true
   #isWaiting = false
 
   constructor(count: number, respond: Respond) {
-    this.#open = count
+    this.#pendingCount = count
     this.#respond = respond
   }
 
@@ -263,17 +282,18 @@ class ReplyBatch {
       this.#isWaiting = true
       return
     }
-    this.#open--
+    this.#pendingCount--
     this.#replies.push({ place, reply })
     this.#bytes += answerBytes(reply)
     if (this.#bytes > REPLIES_BYTES_MAX) return this.send()
-    if (!this.#willSend) void Promise.resolve().then(() => this.send())
-    this.#willSend = true
+    if (!this.#isSendScheduled) void Promise.resolve().then(() => this.send())
+    this.#isSendScheduled = true
   }
 
   send(): void {
-    this.#willSend = false
-    if (this.#replies.length > 0) this.#respond({ type: 'changed', last: this.#open === 0, replies: this.#replies })
+    this.#isSendScheduled = false
+    if (this.#replies.length > 0)
+      this.#respond({ type: 'changed', last: this.#pendingCount === 0, replies: this.#replies })
     this.#replies = []
     this.#bytes = 0
   }
@@ -297,7 +317,7 @@ function dependsOnTheValue(change: Change): boolean {
   }
 }
 
-/** With a new version, an old value would replace a newer one that is still on its way. */
+/** Whether the change can give the old value a new version, which would replace a newer value still in flight. */
 function mayRenewTheValue(change: Change): boolean {
   return change.type === 'touch' || (change.type === 'remove' && change.soft)
 }
