@@ -1,8 +1,8 @@
 /**
  * Write-through and write-behind: the writes of a cache with a `writer` reach the origin too.
  *
- *   the caller (`origin-writes.ts`) ─▶ the primary (`origin-changes.ts`) ─┬─ through: `fencing-tokens.ts` ─┬─ `moved-writes.ts`
- *                                                                         └─ behind: `write-behind.ts` ────┘
+ *   the caller         ─▶ the primary ─────────┬─ through: `fencing-tokens.ts` ─┬─ `moved-writes.ts`
+ *   `origin-writes.ts`    `origin-changes.ts`  └─ behind: `write-behind.ts` ────┘
  */
 import { errorText } from '../../base/thrown.ts'
 import { cacheNameOf } from '../../cluster/topology/cache-definition.ts'
@@ -18,12 +18,15 @@ import { OriginChanges } from './origin-changes.ts'
 import { OriginWrites } from './origin-writes.ts'
 import { type PendingWrite, WriteBehind, type WriteBehindDeps } from './write-behind.ts'
 
-/** After this time, other regions may load the key without asking this one, and so get the old row (regions.md R6). */
+/**
+ * An origin write that lands later than this is sent to the other regions again. They may have loaded the key from
+ * their own origin meanwhile, and got the old row (regions.md R6).
+ */
 const LATE_MS = 5_000
 
 export function originWrites(modules: Modules): Feature {
   const { random, topology, links } = modules
-  const onAbandoned = (write: OpenWrite) => tellAbandoned(modules, write)
+  const onAbandoned = (write: OpenWrite) => reportAbandoned(modules, write)
   const moved = new MovedWrites({ ...modules, onAbandoned })
   const later = laterWrites(modules)
   const onWritten = (write: PendingWrite) =>
@@ -33,7 +36,7 @@ export function originWrites(modules: Modules): Feature {
   const behind = new WriteBehind({ ...modules, ...later, random: random.fork('behind'), moved, onWritten })
   const tokens = new FencingTokens({ ...modules, random: random.fork('owner'), moved, onAbandoned })
   const writes = new OriginWrites({ ...modules, random: random.fork('writes'), tokens })
-  /** The tokens that no next primary will take back. The files would keep the old values of their keys. */
+  /** The open tokens, if no data member will remain to take them back. The files would keep their keys' old values. */
   const stranded = (): OpenWrite[] =>
     topology.members().every(({ nextWeight }) => nextWeight === 0) ? [...tokens.writes(), ...moved.tokens()] : []
   const isBusy = (): boolean => behind.size > 0 || !tokens.isEmpty || writes.running > 0
@@ -53,7 +56,7 @@ export function originWrites(modules: Modules): Feature {
       },
       needsTime: isBusy,
       leaving: deadlineMs => behind.beginLeaving(deadlineMs),
-      // With steady new writes, a token would always be open.
+      // Refuse new write-throughs, or a steady stream of them would always keep a token open.
       callsEnded: () => {
         writes.isClosing = stranded().length > 0
       },
@@ -78,7 +81,10 @@ interface LaterWrites extends Pick<WriteBehindDeps, 'mayBeReplaced' | 'isReplace
   wasAwaySince(write: OpenWrite): boolean
 }
 
-/** Others go on without a member that they have declared dead. It learns their writes when it takes its keys again (M7). */
+/**
+ * Detects queued writes that other members have superseded while they considered this member dead. It receives their
+ * writes when it takes over its keys again (membership.md M7).
+ */
 function laterWrites(modules: Modules): LaterWrites {
   const { membership, meshClock, topology, replicator, store, versions } = modules
   let backStamp = 0
@@ -105,8 +111,8 @@ function changesRow(found: StoredRecord, { namespace, bytes }: PendingWrite): bo
   if (!found.isForRegions) return false
   // An invalidation leaves a tombstone too, but does not write to the origin.
   if (found.kind === 'tombstone') return found.negative && bytes !== undefined
-  // A soft delete does not write to the origin. In another version of the cache, it may have met an old row that was
-  // loaded.
+  // A soft delete does not write to the origin. In another version of the cache, it may have been applied to an old row
+  // that was loaded there.
   if (found.namespace !== namespace && freshUntil(found) <= stampMs(found.stamp)) return false
   // A `touch` or a soft delete gives the same value a later version, and does not write to the origin.
   return bytes === undefined || Buffer.compare(bytes, found.bytes) !== 0
@@ -119,17 +125,20 @@ function asCached({ store }: Modules, write: PendingWrite): OpenWrite {
   return isSame ? { ...write, stamp: found.stamp } : write
 }
 
-/** A primary needs no request for this. It could be refused, because the caller has died (`minMembers`). */
-function tellAbandoned(modules: Modules, write: OpenWrite): Promise<void> | undefined {
+/**
+ * Reports an abandoned token. A primary applies that directly, because a request could be refused if the death of the
+ * caller has left too few members (`minMembers`).
+ */
+function reportAbandoned(modules: Modules, write: OpenWrite): Promise<void> | undefined {
   const { namespace, key, partition, stamp } = write
   if (!modules.topology.isPrimaryOf(partition)) return reportOriginWrite(modules, write)
-  return void modules.primary.perform({ type: 'originWritten', namespace, key, stamp })
+  modules.primary.perform({ type: 'originWritten', namespace, key, stamp })
+  return undefined
 }
 
 /**
- * Tells the primary of a value that was written to the origin, because the old row may have been loaded
- * meanwhile.
- * Undefined if no other member has been primary since the write, and no other region may have loaded it.
+ * Notifies the primary that a write has reached the origin, because the old row may have been loaded meanwhile. Returns
+ * undefined if that is unnecessary: this member is the primary, and no other region may have loaded the row.
  */
 function reportOriginWrite(
   { writeClient, topology, meshClock, settings, versions, timeoutMs, throttledLog }: Modules,
@@ -137,15 +146,15 @@ function reportOriginWrite(
   whom: 'others' | 'self too' = 'others'
 ): Promise<void> | undefined {
   const isLate = meshClock.now() - stampMs(stamp) > LATE_MS
-  const mustTellRegions = isLate && settings.regions.size > 0 && !sendsValues(versions.regionsOf(namespace))
+  const mustNotifyRegions = isLate && settings.regions.size > 0 && !sendsValues(versions.regionsOf(namespace))
   const primary = topology.primaryOf(partition) ?? topology.self
-  if (primary === topology.self && whom === 'others' && !mustTellRegions) return undefined
+  if (primary === topology.self && whom === 'others' && !mustNotifyRegions) return undefined
   const notice = { type: 'originWritten', namespace, key, stamp } as const
   return writeClient.run({ name: cacheNameOf(namespace) }, notice, timeoutMs).then(
     () => {},
     (err: unknown) => {
       // All data members have left meanwhile, so none serves the old value.
-      if (topology.primaryOf(partition) === undefined && !mustTellRegions) return
+      if (topology.primaryOf(partition) === undefined && !mustNotifyRegions) return
       const message = `a value was written to the origin late, and its primary may still serve the old one, because it could not be told: ${errorText(err)}`
       throttledLog.warn(
         { err, type: `late origin writes of ${namespace}`, code: 'CACHEMESH_LATE_ORIGIN_WRITE' },

@@ -1,5 +1,5 @@
 /**
- * Fencing tokens show the primary who is writing a key to the origin (loads.md F7).
+ * Fencing tokens let the primary detect overlapping write-throughs of a key (loads.md F7).
  *
  * A write-through first writes the value to the origin, and then to the cache. Two callers may overtake each other in
  * between:
@@ -8,22 +8,22 @@
  *   2. A writes 1 and dies: the cache keeps the value from before.
  *   3. A writes 1 while B writes 2: only the origin knows which one came last.
  *
- * So a caller takes a fencing token before it calls the origin, and returns it with the value. Tokens of one key that
- * are open at the same time are contested. The value of a contested token is not cached. The key is left empty, and the
- * next read loads it. The same happens if a token is not returned in time.
+ * A caller therefore takes a fencing token before it calls the origin, and returns it with the value. Tokens of one key
+ * that are open at the same time are *contested*, and their values are not cached: the key is left empty, and the next
+ * read loads it. The same happens if a token is not returned in time.
  *
- * The primary may not know a token, because another member has issued it or its time is over. Then the token counts as
+ * A returned token may be unknown to the primary, because another member issued it or it has expired. It then counts as
  * contested, and so do the open ones. When a key moves, its tokens stay with their issuer (`moved-writes.ts`).
  *
- * A comparison needs the only token of the key. Otherwise two comparisons with the same version could both reach the
- * origin. Other callers are told to try again. After a split, each side has its own tokens.
+ * A comparison needs an exclusive token, or two comparisons with the same version could both reach the origin. Other
+ * callers are refused meanwhile, and retry. During a split, each side has its own tokens.
  *
  *   no token ─▶ open ─▶ returned: cached
  *                └─ another caller takes a token ─▶ contested ─▶ returned: not cached
  *   no token ─▶ exclusive ─▶ returned: cached
- *                └─ another caller asks for a token ─▶ busy
+ *                └─ another caller requests a token ─▶ busy
  *
- * Not promised: the order in an origin that still runs an old `writer` call. Its time may be over, or its caller dead.
+ * Limit: tokens cannot order a `writer` call that is still running after its token has expired or its caller has died.
  */
 import { LRUCache } from 'lru-cache'
 import { HighChurnMap } from '../../base/high-churn-map.ts'
@@ -33,13 +33,13 @@ import type { MessageOf } from '../../cluster/rpc/messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import { type MovedWrites, type OpenWrite, rowName } from './moved-writes.ts'
 
-/** Open tokens of all keys. */
+/** Maximum number of open tokens, over all keys. */
 const TOKENS_MAX = 65_536
-/** No token is open for longer. */
+/** Maximum lifetime of a token. */
 const LIFE_MS_MAX = 60 * 60_000
-/** Notices for issuers without a link. Beyond that, the oldest one is dropped, and its token expires. */
+/** Maximum number of notices kept for disconnected issuers. Beyond it the oldest is dropped, and its token expires. */
 const UNSENT_MAX = 1_024
-/** A refused caller asks again within half of this time (`origin-writes.ts`). */
+/** How long a refused `set` or `delete` reserves its key. It retries within half of this time (`origin-writes.ts`). */
 const RESERVED_MS = 200
 const RESERVED_MAX = 1_024
 
@@ -60,7 +60,7 @@ export interface FencingTokensDeps extends Pick<Context, 'self' | 'clock' | 'ran
 export class FencingTokens {
   readonly #deps: FencingTokensDeps
   readonly #byKey = new HighChurnMap<string, KeyTokens>()
-  /** An issuer that has hung gets its keys back. Without these notices, its tokens would block them. */
+  /** Notices for issuers without a link. One that has hung gets its keys back, and its open tokens would block them. */
   readonly #unsent: (readonly [PeerId, MessageOf<'tokenOver'>])[] = []
   /** Until then, comparisons wait for a refused `set` or `delete` of the key. */
   readonly #reservedUntilMs = new LRUCache<string, number>({ maxSize: RESERVED_MAX, sizeCalculation: () => 1 })
@@ -88,8 +88,8 @@ export class FencingTokens {
   }
 
   /**
-   * Whether the caller must ask again. A refused `set` or `delete` reserves the key. Otherwise a loop of updates would keep
-   * it out for ever.
+   * Whether the caller is refused a token, and must retry. A refused `set` or `delete` reserves the key, because a loop
+   * of updates would otherwise starve it.
    */
   refuses(namespace: string, key: string, exclusive: boolean): boolean {
     const name = rowName(namespace, key)
@@ -138,7 +138,7 @@ export class FencingTokens {
     return !tokens.isContested
   }
 
-  /** A write has completed, and may have gone to another primary. So its issuer need not wait for the token any more. */
+  /** Releases a token at its issuer, after its write has completed and may have gone to another primary. */
   end(issuer: PeerId, notice: MessageOf<'tokenOver'>): void {
     if (issuer !== this.#deps.self) return this.#send(issuer, notice)
     const tokens = this.#byKey.get(rowName(notice.namespace, notice.key))
@@ -147,7 +147,10 @@ export class FencingTokens {
 
   #send(issuer: PeerId, notice: MessageOf<'tokenOver'>): void {
     if (this.#deps.links.has(issuer)) this.#deps.outbox.post(issuer, 0, notice)
-    else if (this.#unsent.push([issuer, notice]) > UNSENT_MAX) this.#unsent.shift()
+    else {
+      this.#unsent.push([issuer, notice])
+      if (this.#unsent.length > UNSENT_MAX) this.#unsent.shift()
+    }
   }
 
   /** The key was changed without a token. The values of open tokens may be older than that, so they are not cached. */

@@ -1,6 +1,7 @@
 /**
- * The part of the primary in a write that is for the origin too (loads.md F7, F8). A write-behind is made as usual, and
- * queued. A write-through is in the origin already, and is cached only if its fencing token is still good.
+ * The primary's side of write-behind and write-through (loads.md F7, F8). A write-behind is applied as usual, and
+ * queued for the origin. A write-through has already reached the origin, and is cached only if its fencing token is
+ * uncontested.
  */
 import type { StorableWrite } from '../../api/feature-calls.ts'
 import {
@@ -42,7 +43,7 @@ export class OriginChanges implements ChangeRules {
   readonly #tokens: FencingTokens
   /** The replies in the deduplication table whose writes this member has queued. */
   readonly #queued = new WeakSet<ChangeResult>()
-  /** The soft clears that have met an open token. The store has no tombstone for them. */
+  /** The soft clears that arrived while a token was open. The store has no tombstone for them. */
   readonly #softClears: RangeTombstones
 
   constructor(deps: OriginChangesDeps) {
@@ -64,7 +65,7 @@ export class OriginChanges implements ChangeRules {
     return change.origin === 'behind' ? this.#behind(change) : this.#through(change)
   }
 
-  /** A write-through may have reached the origin before a delete that is for the cache alone. So it must not be cached. */
+  /** A cache-only delete contests the open tokens, because their values may have reached the origin before it. */
   removing({ namespace, key, origin }: ChangeOf<'remove'>): void {
     if (origin === 'none') this.#tokens.contest(namespace, key)
   }
@@ -81,20 +82,20 @@ export class OriginChanges implements ChangeRules {
     return made
   }
 
-  /** A slow previous primary tells of its write late. The value here may have been loaded before that. */
+  /** A slow previous primary reports its queued write late, and the old row may have been loaded here before that. */
   #mayBeOldRow({ namespace, key }: Target): boolean {
     const { moved, behind, store } = this.#deps
     if (moved.stampsOf(namespace, key).length === 0) return false
     return !behind.pendingStamps(namespace, key).includes(store.stampOf(namespace, key))
   }
 
-  /** The primary that made a write-behind may have died with its queue, before the caller had the reply. */
+  /** Queues a retried write-behind again, because the primary that applied it may have crashed with its queue. */
   repeated(change: Change, reply: ChangeResult): ChangeAnswer | undefined {
     if (!('origin' in change) || change.origin !== 'behind' || !('stamp' in reply) || this.#queued.has(reply))
       return undefined
     const { behind, store, topology } = this.#deps
     const { namespace, key } = change
-    // A backup knows the id too. But its queue would overwrite later origin writes of the primary.
+    // A backup recognizes the id too, but must not queue the write: it could overwrite later ones of the primary.
     if (!topology.isPrimaryOf(topology.partitionOf(namespace, key))) return { type: 'moved' }
     const isFailedComparison = reply.stamp === 0
     // A later write may be in the origin already, even if its record was cleared or evicted.
@@ -142,12 +143,12 @@ export class OriginChanges implements ChangeRules {
     }
   }
 
-  /** The row may have changed again after the call of `writer`, and a clear or a tag has told of that. */
+  /** Whether a clear or an invalidated tag indicates that the row has changed again since the token was issued. */
   #isClearedSince(stamp: number, target: TombstoneTarget): boolean {
     return [this.#deps.store, this.#softClears].some(clears => clears.tombstoneOver(target, stamp) !== undefined)
   }
 
-  /** The version is made before the caller calls the origin, so that a later call has a higher one. */
+  /** The version is assigned before the caller writes to the origin, so that a later call has a higher one. */
   #issueToken(request: ChangeOf<'issueToken'>): MessageOf<'tokenIssued'> {
     const { namespace, key, exclusive, lifeMs } = request
     const { behind, versions, topology, meshClock } = this.#deps
@@ -167,9 +168,9 @@ export class OriginChanges implements ChangeRules {
   }
 
   /**
-   * A write reached the origin late or under a previous primary, or its token was abandoned. A value here
-   * may have been loaded before that, so only this version may stay, or a pending one.
-   * It counts as a change again, because other regions may have loaded too.
+   * Handles the notice that a write reached the origin late or from a previous primary, or that its token was
+   * abandoned. The value here may have been loaded before that, so it stays only if it is this write or a pending one.
+   * The write is also sent to other regions again, because they may have loaded the old row too.
    */
   #originWritten({ namespace, key, stamp }: ChangeOf<'originWritten'>): Made {
     const { primary, store, behind } = this.#deps

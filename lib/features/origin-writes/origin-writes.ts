@@ -1,20 +1,20 @@
 /**
- * Writes of caches with a `writer`: they go to the origin first, or later (loads.md F7, F8).
+ * The caller's side of write-through and write-behind, for caches with a `writer` (loads.md F7, F8).
  *
  *   through: fencing token from the primary ─▶ `writer` in this process ─▶ cached with the token ─▶ answer
- *              ├─ busy: another caller compares ─▶ again  ├─ failed ─▶ the key is left empty ─▶ ERR_MESH_WRITER
+ *              ├─ busy: another caller compares ─▶ retry  ├─ failed ─▶ the key is left empty ─▶ ERR_MESH_WRITER
  *              └─ the version differs ─▶ false, nothing was written
  *   behind:  cached at the primary ─▶ answer; the primary writes it to the origin later
- *              ├─ busy: another caller has a token ─▶ again
+ *              ├─ busy: another caller has a token ─▶ retry
  *              └─ the primary has no `writer`, or a comparison expects no row ─▶ through
  *
  * If this process has not declared a `writer`, the write goes to the cache alone.
  *
- * A failed `writer` leaves the key empty. A database may throw after its commit, and then the old value would be served
- * until its TTL expires. An empty key only costs a load. A call that commits after its timeout leaves the key empty again,
- * because a read may have loaded the old row meanwhile.
+ * A failed `writer` leaves the key empty, because a database may throw after its commit, and the old value would then
+ * be served until its TTL expires. An empty key only costs a load. A call that commits after its timeout empties the
+ * key again, because a read may have loaded the old row meanwhile.
  *
- * If the origin has the value and the primary cannot be reached, the outcome is unknown. The fencing token then expires at
+ * If the origin has the value but the primary is unreachable, the outcome is unknown. The fencing token then expires at
  * the primary, and the key is left empty.
  */
 import { defaultTimeoutMs } from '../../api/call-options.ts'
@@ -32,7 +32,7 @@ import type { Context } from '../../cluster/topology/context.ts'
 import type { FencingTokens } from './fencing-tokens.ts'
 import { callWriter } from './write-behind.ts'
 
-/** The pause before a caller asks again for a busy key. */
+/** Backoff before a caller retries a busy key. */
 const BUSY_PAUSE_MS_MIN = 5
 const BUSY_PAUSE_MS_MAX = 100
 /** The reply to a comparison if the key has another version. */
@@ -52,14 +52,14 @@ type IssuedToken = MessageOf<'tokenIssued'>
 
 interface Limits {
   readonly leftMs: () => number
-  /** After an abort, the caller does not ask for its key again. A write with a token goes on. */
+  /** An abort stops the retries for a busy key. A write that already has its token continues. */
   readonly signal: AbortSignal | undefined
 }
 
 export class OriginWrites {
-  /** Write-throughs under way. If this member left them behind, their tokens would block their keys until they expire. */
+  /** Write-throughs in flight. A leaving member waits for them, or their tokens would block keys until they expire. */
   running = 0
-  /** This member only waits for the running ones, and then closes. */
+  /** True once this member is about to close, and starts no further write-through. */
   isClosing = false
   readonly #deps: OriginWritesDeps
 
@@ -89,7 +89,10 @@ export class OriginWrites {
     return reply.type === 'noQueue' ? through() : (reply as ReplyTo<W>)
   }
 
-  /** A primary without a `writer` is not asked. If it crashed before its refusal, the outcome would be unknown. */
+  /**
+   * No write-behind is sent to a primary without a `writer`: if it crashed before refusing, the outcome would be
+   * unknown.
+   */
   #mayHaveQueue({ namespace, key }: Write): boolean {
     const primary = this.#deps.topology.primaryOfKey(namespace, key)
     return primary === undefined || this.#deps.versions.hasWriter(namespace, primary)
@@ -159,29 +162,29 @@ export class OriginWrites {
     return issued.state === 'open' ? issued : undefined
   }
 
-  /** Asks until the key is not busy any more. `ask` gives undefined while it is. */
+  /** Retries with backoff until the key is no longer busy. `attempt` returns undefined while it is. */
   async #whenFree<T>(
     definition: CacheDefinition,
     key: string,
     { leftMs, signal }: Limits,
-    ask: (leftMs: number) => Promise<T | undefined>
+    attempt: (leftMs: number) => Promise<T | undefined>
   ): Promise<T> {
     const { random, clock } = this.#deps
     for (let attempts = 0; attempts === 0 || leftMs() > 1; attempts++) {
       signal?.throwIfAborted()
-      const askedMs = clock.monotonic()
-      const reply = await ask(leftMs())
+      const sentMs = clock.monotonic()
+      const reply = await attempt(leftMs())
       if (reply !== undefined) return reply
       const pauseMs = Math.min(BUSY_PAUSE_MS_MIN * 2 ** attempts, BUSY_PAUSE_MS_MAX) * (0.5 + random.float() / 2)
-      // Without time for its reply, a question would fail as if the primary were missing.
-      const replyMs = Math.min(BUSY_PAUSE_MS_MIN + 2 * (clock.monotonic() - askedMs), BUSY_PAUSE_MS_MAX)
+      // An attempt without enough time for its reply would fail as if the primary were unreachable.
+      const replyMs = Math.min(BUSY_PAUSE_MS_MIN + 2 * (clock.monotonic() - sentMs), BUSY_PAUSE_MS_MAX)
       if (leftMs() < pauseMs + replyMs) break
       await pause(clock, pauseMs)
     }
     throw keyIsBusy(definition, key)
   }
 
-  /** The caller has its error already, so only the log can tell of a failure. */
+  /** The caller already has its error, so a failure here can only be logged. */
   #invalidate(definition: CacheDefinition, key: string): void {
     const { writeClient, timeoutMs, throttledLog } = this.#deps
     const remove = removeOf(definition, decodeKey(key), undefined)
@@ -211,12 +214,12 @@ export function bytesOf(write: Write): Uint8Array | undefined {
   return write.type === 'remove' ? undefined : write.bytes
 }
 
-/** A key without a value has no version. So only a load under the token shows whether another caller has made the row. */
+/** A key without a value has no version, so only a load under the token shows whether the row exists by now. */
 function expectsNoRow(write: Write): boolean {
   return write.type === 'compareAndSet' && write.expectedStamp === 0
 }
 
-/** A write-through asks the primary twice. In between, it calls `writer`, and for a new row also the loader. */
+/** A write-through sends two requests to the primary. In between it calls `writer`, and for a new row the loader. */
 function throughMs({ writerTimeoutMs, loadTimeoutMs }: CacheDefinition, write: Write, callMs: number): number {
   return writerTimeoutMs + Math.max(2 * callMs, expectsNoRow(write) ? loadTimeoutMs : 0)
 }
@@ -243,9 +246,9 @@ function memberIsClosing({ name }: CacheDefinition): MeshError {
   )
 }
 
-/** The origin has the value, so no error may say that nothing was done. */
+/** The origin has the value, so the error must not claim that nothing was written. */
 function unconfirmed({ name }: CacheDefinition, cause: unknown, isRepeatable: boolean): unknown {
-  // This error says already that the write was made.
+  // `ERR_MESH_BACKUPS` already states that the write was applied.
   if (!isMeshError(cause) || cause.code === 'ERR_MESH_BACKUPS') return cause
   return new MeshError(
     'ERR_MESH_TIMEOUT',

@@ -1,5 +1,5 @@
 /**
- * The writes that the origin does not have yet: only the latest one of each key (loads.md F8).
+ * The write-behind queue: the writes that have not reached the origin yet, only the latest of each key (loads.md F8).
  *
  *   taken ─▶ waiting (delay) ─▶ due ─▶ writing ─▶ written ─▶ removed from the queue
  *              ▲                         ├─ a newer write was taken meanwhile ─▶ waiting
@@ -8,16 +8,17 @@
  * The primary queues the writes of a key, because it orders them. The queue copies the bytes, because the record may
  * be evicted, expire or move. Only one call of `writer` runs for a key at a time, so newer values are written later.
  *
- * A load would bring back the old value of the origin. So it waits until the write reaches the origin, and such writes get
- * every second call. When a partition moves, its waiting writes are sent at once. The new primary knows of them
- * (`moved-writes.ts`), and its loads and later writes wait for them.
+ * A load of a queued key would return the old value, so it waits until the write has reached the origin. Such awaited
+ * writes get every second call of `writer`. When a partition moves, its queued writes are sent at once. The new primary
+ * is notified of them (`moved-writes.ts`), and its loads and later writes wait for them.
  *
- * After a stall, another primary may have sent a later write to the origin. So this member first hears the others.
+ * During a stall, another primary may have sent a later write to the origin. After one, this member therefore waits for
+ * the records of the others before it writes.
  *
  * The queue is limited in keys and bytes. Beyond that, writes of other keys are refused.
  *
- * Not promised: that the queue survives the death of the process. Nor the order in an origin that ignores the version,
- * if the previous primary cannot be heard. Its call may complete after that of the new one.
+ * Limits: the queue does not survive a crash. And if the previous primary is unreachable, its call may complete after
+ * that of the new one, which reorders the writes in an origin that ignores their version.
  */
 import { orAborted } from '../../base/async.ts'
 import { decodeKey } from '../../base/codec/keys.ts'
@@ -36,7 +37,7 @@ import type { MovedWrites, OpenWrite } from './moved-writes.ts'
 
 const RETRY_MS_MIN = 100
 const RETRY_MS_MAX = 30_000
-/** The origin may be back, and a call that waits for the write would fail all the same. */
+/** Maximum backoff while a call waits for the write. A longer one would fail the call even if the origin is back. */
 const RETRY_AWAITED_MS_MAX = 2_000
 /** A member that leaves has no time to wait until the origin recovers. */
 const RETRY_LEAVING_MS_MAX = 500
@@ -45,11 +46,11 @@ const NO_CALL: WriterCall = { failed: Promise.resolve(undefined), abort: () => {
 export interface WriteBehindDeps
   extends Pick<Context, 'clock' | 'random' | 'stats' | 'throttledLog' | 'detach' | 'catalog' | 'tracing'> {
   readonly moved: Pick<MovedWrites, 'tell' | 'urge' | 'stampsOf' | 'whenChanged' | 'wakeAll'>
-  /** Called when the last queued write of a key has reached the origin. Undefined if nobody must be told. */
+  /** Called when the last queued write of a key has reached the origin. Undefined if nobody has to be notified. */
   readonly onWritten: (write: PendingWrite) => Promise<void> | undefined
-  /** Other members may have changed the key in place of this one, and this one has not heard them yet. */
+  /** Whether other members may have changed the key in this member's absence, and their records are still missing. */
   readonly mayBeReplaced: (write: PendingWrite) => boolean
-  /** They have changed it, so the write would land over a later one. */
+  /** Whether they have changed it, so that this write would overwrite a later one. */
   readonly isReplaced: (write: PendingWrite) => boolean
 }
 
@@ -71,7 +72,7 @@ class QueuedWrite {
   storedStamp = 0
   /** Another member has queued this version of the row, and waits for this write. */
   laterStamp = 0
-  /** A call may wait for it until then, also in another member. */
+  /** The write counts as awaited until then, by a call in this member or another. */
   awaitedUntilMs = Number.NEGATIVE_INFINITY
   disarm: Cancel = () => {}
   call: (WriterCall & { readonly stamp: number }) | undefined
@@ -95,7 +96,7 @@ interface CacheQueue {
   readonly byKey: Map<string, QueuedWrite>
   /** In the order in which they are written to the origin. */
   readonly due: QueueSet<QueuedWrite>
-  /** The due writes that calls wait for. They get every second call, so that the others go on too. */
+  /** The due writes that calls wait for. They get only every second call, so that the others do not starve. */
   readonly awaited: QueueSet<QueuedWrite>
   bytes: number
   writing: number
@@ -111,7 +112,9 @@ export class WriteBehind {
   readonly #queues = new Map<string, CacheQueue>()
   #isLeaving = false
   #isStopped = false
-  /** A member that leaves waits for older writes until this time. Then a wrong order is better than a certain loss. */
+  /**
+   * A leaving member waits for older writes until this time. After that, it risks the order rather than lose writes.
+   */
   #blockedUntilMs = Number.POSITIVE_INFINITY
 
   constructor(deps: WriteBehindDeps) {
@@ -172,7 +175,7 @@ export class WriteBehind {
     return this.pendingStamps(namespace, key).length > 0
   }
 
-  /** A call waits for the pending writes of a key. False if there is none. */
+  /** Prioritizes the pending writes of a key, because a call waits for them. False if there is none. */
   hurry(namespace: string, key: string): boolean {
     const queued = this.#find(namespace, key)
     if (queued !== undefined) this.#hurry(queued)
@@ -202,10 +205,10 @@ export class WriteBehind {
     return () => queued.readers.delete(onEnd)
   }
 
-  /** Partitions have other primaries. Their waiting writes are sent at once, and waiting loads ask the new primaries. */
+  /** Sends the queued writes of moved partitions at once. Loads that wait for them retry at the new primaries. */
   tableChanged(): void {
     for (const queued of this.#all()) {
-      if (!this.#tellIfMoved(queued)) continue
+      if (!this.#notifyIfMoved(queued)) continue
       // A pause after a failure stays, to spare an origin that is down.
       if (queued.state === 'waiting' && queued.failures === 0) this.#makeDue(queued)
       queued.readers.wakeAll()
@@ -223,7 +226,7 @@ export class WriteBehind {
 
   /** This member has left. Queued writes are lost, counted and logged. */
   stop(): void {
-    // Some writes have reached the origin, and only wait until their primary has heard of it.
+    // A write that has reached the origin, and is only waiting for its primary to be notified, is not lost.
     const lost = this.#all().filter(({ write, storedStamp }) => write.stamp !== storedStamp).length
     this.#lost(lost, `${lost} values were not written to the origin before this member left`)
     this.#isStopped = true
@@ -292,17 +295,20 @@ export class WriteBehind {
     }
   }
 
-  /** Other members hear of the oldest version that may still reach the origin from here. False if the key has not moved. */
-  #tellIfMoved({ write, call }: QueuedWrite): boolean {
+  /**
+   * Notifies the new primary of the oldest version that may still reach the origin from here. False if the key has not
+   * moved.
+   */
+  #notifyIfMoved({ write, call }: QueuedWrite): boolean {
     return this.#deps.moved.tell(write, (call ?? write).stamp)
   }
 
-  /** False if no other member has an older write of the key. That one would land over this one. */
+  /** Blocks the write while another member has an older one of the key, which would overwrite it. False if none has. */
   #waitForOlder(queued: QueuedWrite): boolean {
     const { moved, clock } = this.#deps
     const { namespace, key, stamp } = queued.write
     // The key may have come back. Then the other member waits for a write that this one has replaced.
-    this.#tellIfMoved(queued)
+    this.#notifyIfMoved(queued)
     const leftMs = this.#blockedUntilMs - clock.monotonic()
     if (!moved.stampsOf(namespace, key).some(other => other < stamp) || leftMs <= 0) return false
     moved.urge(namespace, key, stamp)
@@ -318,7 +324,7 @@ export class WriteBehind {
     return true
   }
 
-  /** False if this member knows whether the key has a later write. */
+  /** Postpones the write while it is unknown whether the key has a later one. False if there is no need to. */
   #waitForLater(queued: QueuedWrite): boolean {
     const mustWait = this.#deps.mayBeReplaced(queued.write) && this.#deps.clock.monotonic() < this.#blockedUntilMs
     if (mustWait) this.#schedule(queued, RETRY_MS_MIN)
@@ -352,7 +358,7 @@ export class WriteBehind {
   #written(queued: QueuedWrite, write: PendingWrite, definition: CacheDefinition): void {
     queued.failures = 0
     if (queued.write === write) return this.#remove(queued)
-    const isUrgent = this.#tellIfMoved(queued) || this.#isLeaving || this.#isAwaited(queued)
+    const isUrgent = this.#notifyIfMoved(queued) || this.#isLeaving || this.#isAwaited(queued)
     this.#schedule(queued, isUrgent ? 0 : (definition.writeBehind as WriteBehindSettings).delayMs)
   }
 
@@ -373,7 +379,7 @@ export class WriteBehind {
     this.#lost(1, `values of cache '${definition.name}' were given up after retryFor`)
   }
 
-  /** The pause doubles each time, less a random share. So writes that failed together are not repeated together. */
+  /** Exponential backoff with jitter, so that writes that failed together are not retried together. */
   #pauseMs(queued: QueuedWrite): number {
     const servingMsMax = this.#isAwaited(queued) ? RETRY_AWAITED_MS_MAX : RETRY_MS_MAX
     const pauseMsMax = this.#isLeaving ? RETRY_LEAVING_MS_MAX : servingMsMax
@@ -407,11 +413,11 @@ export interface WriterCall {
 /**
  * Calls the `writer` of a cache once. An error becomes the result, and is never thrown.
  *
- * `writer` gets a value that is decoded from the cached bytes. The caller may have changed its own object since, and the
- * origin would get another value than the cache.
+ * `writer` gets a value that is decoded from the cached bytes. The caller may have mutated its own object since, and
+ * the origin must get the same value as the cache.
  *
- * Not promised: that a `writer` which failed has not written. A database may commit and then lose the connection, and an
- * aborted call may still run. `onLateEnd` is called when such a call settles.
+ * A `writer` that failed may still have written: a database may commit and then lose the connection, and an aborted
+ * call may keep running. `onLateEnd` is called when such an aborted call settles.
  */
 export function callWriter(
   deps: Pick<Context, 'clock' | 'stats' | 'tracing'>,
