@@ -5,8 +5,8 @@
  * The filter is the value of a record in the partition. So it moves with the partition, and has backups. Its functions
  * change nothing, but return a new filter.
  *
- * Each `fill` has its own salt. Without it, somebody who knows all keys could build the same filter, and find other keys
- * that it lets through.
+ * Each `fill` has its own salt. Without it, somebody who knows all keys could build the same filter, and find other
+ * keys that it lets through.
  */
 import { bitsFor } from '../../api/key-filter.ts'
 import { PARTITIONS } from '../../cluster/placement/hash.ts'
@@ -29,7 +29,7 @@ export interface PartitionFilter {
   readonly recent: readonly AddedKey[]
   /** `recent` has every key that was added after this time. */
   readonly recentFromMs: number
-  /** When the first `fill` began that has found this record. A record that is lost and made anew has a later time. */
+  /** The start of the first `fill` that found this record. A record that was lost and recreated has a later time. */
   readonly keptFromMs: number
 }
 
@@ -37,7 +37,7 @@ export interface PartitionFilter {
 export const SALT_LIMIT = 2 ** 53
 const HASHES_MAX = 32
 const RECENT_MAX = 64
-/** The application may have read the keys for a `fill` so long before it. */
+/** How long before a `fill` the application may have read its keys. */
 const READ_BEFORE_MS = 60_000
 
 export const UNFILLED: PartitionFilter = {
@@ -50,7 +50,7 @@ export const UNFILLED: PartitionFilter = {
   keptFromMs: Number.POSITIVE_INFINITY
 }
 
-/** An empty filter for one partition of a cache with so many keys. Some partitions have more keys than others. */
+/** An empty filter for one partition of a cache with `keys` keys, with headroom for uneven partitions. */
 export function emptyFilter(
   keys: number,
   falsePositives: number,

@@ -1,6 +1,6 @@
 /**
- * Key filters: a key that the origin does not have is not loaded. The application writes the filters
- * (`key-filter-handle.ts`), and the primary of a key asks them (`filters.ts`).
+ * Key filters prevent loads of keys that the origin does not have. The application writes the filters
+ * (`key-filter-handle.ts`), and the primary of a key checks them before a load (`filters.ts`).
  */
 import { cacheDefinition } from '../../api/cache-options.ts'
 import { NUMBERED } from '../../cluster/placement/partitioner.ts'
@@ -25,7 +25,8 @@ export function keyFilter(modules: Modules): Feature {
 /** The cache with the key filters of all other caches. Every member declares it. */
 function filterCacheDefinition(): CacheDefinition {
   const merge = (a: Entry<PartitionFilter>, b: Entry<PartitionFilter>): PartitionFilter => joined(a.value, b.value)
-  // The clocks of two meshes differ, and a `fill` may have read its keys early. So an older record may have other keys.
+  // An older record is merged too, because it may have other keys: the clocks of two meshes differ, and a `fill` may
+  // have read its keys early.
   const mergeOlder = (earlier: Entry<unknown>, later: Entry<unknown>): unknown => {
     const filter = later.value as PartitionFilter
     // An unfilled record may stand in for a lost one. The older filter would deny the keys of that one.

@@ -1,11 +1,11 @@
 /**
- * The key filters, as the primary of a key asks them before it loads the key. Each partition of a cache has a record
- * with its filter, in a cache of their own. `key-filter-handle.ts` writes it.
+ * Checks the key filter before the primary loads a key. Each partition of a cache has a record with its filter, which
+ * is stored in a separate, hidden cache. `key-filter-handle.ts` writes it.
  *
  *   keyFilter.add, keyFilter.fill ─▶ update the record of the partition, with all backups ─▶ the primary reads it here
  *
- * So a stable mesh never denies a key after its `add`, for the same reason as it never returns an old value. A split
- * needs more (`quorum.ts`), because each side has its own records.
+ * A stable mesh therefore never denies a key after its `add`, for the same reason that it never returns an old value.
+ * In a split, each side has its own records, which `quorum.ts` accounts for.
  */
 
 import { encodeKey, type Key } from '../../base/codec/keys.ts'
@@ -17,7 +17,10 @@ import type { Modules } from '../../member/build-member.ts'
 import { mayExist, type PartitionFilter } from './bloom-filter.ts'
 import { FilterQuorum } from './quorum.ts'
 
-/** A member needs five turns to notice a split. With later turns, the majority may have gone on by then. */
+/**
+ * Maximum event loop delay at which keys are denied. A member needs five turns to notice a split, and with slower turns
+ * the majority may have continued without it by then.
+ */
 const LATE_MS_MAX = 1_000
 
 export interface KeyFiltersDeps
@@ -47,19 +50,19 @@ export class KeyFilters {
     this.#quorum.update(after.dataMembers(), id => after.get(id)?.status, this.#deps.clock.monotonic())
   }
 
-  /** False while members on the other side of a split may not hear of a change. */
+  /** False while members on the other side of a split could miss a change. */
   isComplete(): boolean {
     const { clock, topology } = this.#deps
     return this.#quorum.isComplete(clock.monotonic()) && topology.isCertain() && !topology.isAnySilent()
   }
 
-  /** False only for a key that does not exist. Only the primary of the key can tell. */
+  /** False only for a key that certainly does not exist. Only the primary of the key can determine that. */
   mayExist(namespace: string, key: string): boolean {
     const { store, replicator, topology, clock, meshClock, stats, loadRules, versions, membership } = this.#deps
     const partition = topology.partitionOf(namespace, key)
     const found = store.valueInPlace(NUMBERED, encodeKey(filterKeyOf(namespace, partition), ''), meshClock.now())
     if (found === undefined || mayExist(defaultCodec.decode(found.bytes) as PartitionFilter, key)) return true
-    // The filter outlives its option, but then no member adds the new keys.
+    // A filter outlives the option `keyFilter`, but without that option no member adds new keys to it.
     if (versions.membersThat(namespace, cache => cache.hasFilter).length === 0) return true
     if (replicator.isSyncing(partition) || replicator.mayBeOld(found)) return true
     if (!this.#quorum.mayDeny(clock.monotonic()) || !topology.isCertain() || topology.isAnySilent()) return true

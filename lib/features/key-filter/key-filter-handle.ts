@@ -1,12 +1,12 @@
 /**
- * `cache.keyFilter`: the application tells the mesh which keys exist, so that other keys hardly ever reach the loader.
+ * Implements `cache.keyFilter`: the application declares which keys exist, so that other keys rarely reach the loader.
  *
- *   fill   mark the records ─▶ read all keys ─▶ make a filter for each partition ─▶ join each with the one that is there
+ *   fill   mark the records ─▶ read all keys ─▶ make a filter for each partition ─▶ join each with the stored one
  *   add    add the keys to the filters of their partitions
  *   clear  delete the filters
  *
- * The filters are values of a cache. A change waits for all backups. Behind a split, members may miss it. So it counts
- * only when the mesh is complete, and is made again until then.
+ * The filters are values of a cache, and each change waits for all backups. Members behind a split could still miss it,
+ * so it counts only if no member is missing, and is repeated until then.
  */
 
 import type { CacheHandle } from '../../api/cache-handle.ts'
@@ -37,12 +37,12 @@ export interface KeyFilterDeps
 const FILL_TIMEOUT_MS = 30_000
 const LOST_MEMBERS =
   'some were lost, and may go on behind a split. If their machines are gone, start processes until more are here than were lost'
-/** After this many keys, some milliseconds of work, other work gets a turn. */
+/** A `fill` yields to the event loop after this many keys, which take a few milliseconds. */
 const KEYS_PER_TURN = 4_096
 const CHANGES_AT_ONCE = 256
-/** The pause before a change is made again. */
+/** The pause before a change is retried. */
 const RETRY_MS = 250
-/** With more keys than that, the filter lets clearly more of the others through. */
+/** A `fill` warns if it has this many times the planned keys, because false positives then rise noticeably. */
 const KEYS_FACTOR_MAX = 1.5
 
 export class KeyFilterHandle implements KeyFilter<Key> {
@@ -65,7 +65,7 @@ export class KeyFilterHandle implements KeyFilter<Key> {
       const mark: Change = before => (isKept(before) ? undefined : { ...before, keptFromMs: beganMs })
       const marks = Array.from({ length: PARTITIONS }, (_, partition) => [partition, mark] as const)
       const marked = this.#change(definition, marks, timeoutMs)
-      // The keys are asked for at once. A stream without a reader drops its lines, and its error crashes the process.
+      // Start reading the keys at once: a stream without a reader drops its lines, and its error crashes the process.
       const [filters] = await Promise.all([this.#filtersOf(definition, keys, beganMs, marked, options?.signal), marked])
       const changes = filters.map((filter, partition): [number, Change] => [
         partition,
@@ -104,7 +104,7 @@ export class KeyFilterHandle implements KeyFilter<Key> {
     return defaultTimeoutMs(this.#deps.timeoutMs) + GRACE_MS
   }
 
-  /** Makes a change in each of these partitions, until all members must know of it. */
+  /** Applies a change in each of these partitions, and repeats that until no member can have missed it. */
   async #change(
     { namespace }: CacheDefinition,
     changes: readonly (readonly [number, Change])[],
@@ -156,7 +156,8 @@ export class KeyFilterHandle implements KeyFilter<Key> {
       signal?.throwIfAborted()
       const encoded = encodeKey(key, this.#name)
       fillIn(filters[topology.partitionOf(namespace, encoded)] as (typeof filters)[0], encoded)
-      if (++count % KEYS_PER_TURN === 0) await new Promise<void>(resolve => clock.defer(resolve))
+      count++
+      if (count % KEYS_PER_TURN === 0) await new Promise<void>(resolve => clock.defer(resolve))
     }
     signal?.throwIfAborted()
     if (count > filterKeys * KEYS_FACTOR_MAX) this.#warnOfKeys(count, filterKeys)
@@ -190,7 +191,7 @@ export class KeyFilterHandle implements KeyFilter<Key> {
   }
 }
 
-/** A change of a filter can always be made again, whatever its first outcome was. */
+/** The error is retryable, because a change of a filter is safe to repeat whatever its first outcome was. */
 function unconfirmed(cache: string, why: string, cause?: unknown): MeshError {
   const text = `Not all members know which keys exist in cache '${cache}', so they may deny new ones: ${why}. Try again.`
   return new MeshError('ERR_MESH_UNAVAILABLE', text, { cache, retryable: true, cause })
