@@ -1,4 +1,4 @@
-/** Reads a value in another region, at both ends. It comes with the time that it has left, because clocks may differ. */
+/** Both ends of a read from another region. A value travels with its remaining TTL, because the clocks may differ. */
 import { NO_TAGS } from '../../base/codec/tags.ts'
 import type { Cancel } from '../../base/ports/runtime.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
@@ -11,7 +11,7 @@ import { keepTermsOf } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import { sendsValues } from '../../store/region-mode.ts'
 
-/** The way there and back. After that, this region loads by itself. */
+/** Timeout for the round trip. After it, this region loads the key itself. */
 const ANSWER_MS_MAX = 500
 
 type Value = MessageOf<'regionValue'>['value']
@@ -19,15 +19,16 @@ export type ForeignValue = NonNullable<Value>
 
 export interface Question {
   readonly request: MessageOf<'regionRead'>
-  /** A region may not have heard of the latest change in this one. */
+  /** Detects a value from a region that has not yet received the latest change of this one. */
   readonly isOutdated: (region: string, value: ForeignValue) => boolean
   /** `result` is undefined if no region has the value. */
   readonly onEnd: (result: LoadResult | undefined) => void
 }
 
 /**
- * True while this region may be split (regions.md R6). The other side may have changed the row, and an old value would stay
- * for its whole TTL. So this region neither asks nor answers others. Caches with `'copy'` have no origin, and still do.
+ * True while this region may be split (regions.md R6). The other side may have changed the row, and an old value would
+ * stay for its whole TTL, so this region neither reads from others nor serves their reads. Caches with `'copy'` have no
+ * origin, and are exempt.
  */
 export function mustLoadAlone(
   { topology, versions }: Pick<Context, 'topology' | 'versions'>,
@@ -36,7 +37,7 @@ export function mustLoadAlone(
   return (topology.isAnySilent() || topology.losses.isAnyCutOff()) && !sendsValues(versions.regionsOf(namespace))
 }
 
-/** Asks one contact after the other. */
+/** Tries the contacts one after another, until one returns a usable value. */
 export function askInTurn(
   deps: Pick<Context, 'client' | 'versions'>,
   [next, ...others]: readonly (readonly [region: string, contact: PeerId])[],
@@ -95,7 +96,10 @@ export function readFor(
     if (reply.type === 'waiting') return
     respond({ type: 'regionValue', value: reply instanceof CallFailed ? undefined : valueIn(deps, primary, reply) })
   }
-  if (primary === undefined) return void onReply({ type: 'absent' })
+  if (primary === undefined) {
+    onReply({ type: 'absent' })
+    return undefined
+  }
   if (mayLoad) respond({ type: 'waiting' })
   if (primary === self) return server.serve(self, read, onReply)
   const loadMs = deps.versions.loadWaitMs(namespace, primary)
@@ -103,12 +107,12 @@ export function readFor(
   return () => client.cancel(call)
 }
 
-function valueIn({ self, meshClock, outbox, primary }: AnswerDeps, asked: PeerId | undefined, reply: Reply): Value {
-  if (reply.type === 'lease' && asked !== undefined) {
-    // The primary has no loader, and asks this member to load. Other callers must not wait for that.
+function valueIn({ self, meshClock, outbox, primary }: AnswerDeps, primaryId: PeerId | undefined, reply: Reply): Value {
+  if (reply.type === 'lease' && primaryId !== undefined) {
+    // The primary has granted a lease, but this member will not load. Release it, so that other callers do not wait.
     const notice = { type: 'releaseLease', lease: reply.lease, instanceId: reply.instanceId } as const
-    if (asked === self) primary.loadCoordinator.leaseReleased(self, notice)
-    else outbox.post(asked, 0, notice)
+    if (primaryId === self) primary.loadCoordinator.leaseReleased(self, notice)
+    else outbox.post(primaryId, 0, notice)
   }
   const hasValue = reply.type === 'hit' || (reply.type === 'loaded' && reply.code === 'value')
   if (!hasValue) return undefined

@@ -1,6 +1,7 @@
 /**
- * Keeps in the files of a member what other regions have heard (regions.md R9). A *checkpoint* has the same cursors and clears
- * that members tell each other. The disk writes it as bytes, and hands it back at the next start.
+ * Persists the replication progress of other regions in this member's files (regions.md R9). A *checkpoint* has the
+ * same cursors and clears that members announce to each other. The disk stores it as opaque bytes, and returns it at
+ * the next start.
  *
  *     wire version u8 · region · since when it serves · cursors that have changed · unacknowledged clears ·
  *     whether they replace all others
@@ -12,16 +13,18 @@ import type { Context } from '../../cluster/topology/context.ts'
 import { RangeTombstones } from '../../store/range-tombstones.ts'
 import { sendsValues } from '../../store/region-mode.ts'
 import type { Store } from '../../store/store.ts'
-import { type Cursor, isWorthTelling, type Progress } from './cursors.ts'
+import { type Cursor, isWorthAnnouncing, type Progress } from './cursors.ts'
 import type { RegionFollower } from './region-follower.ts'
 
-/** So many cursors fit into a message or a checkpoint, even with all their forgotten caches. */
+/** Maximum number of cursors in a message or a checkpoint. They fit even with all their forgotten caches. */
 export const CURSORS_MAX = 1_024
 
 const CHECKPOINT = object({ ...REGION_LAYOUTS.regionPositions, replacesClears: flag })
 
 interface Checkpoint extends Progress {
-  /** The clears of earlier checkpoints count no more. A region that heard them again would drop later values too (R4). */
+  /**
+   * Voids the clears of earlier checkpoints. If they were resent, the region would drop later values (regions.md R4).
+   */
   readonly replacesClears: boolean
 }
 
@@ -92,7 +95,9 @@ export class Checkpoints {
     this.#found.set(region, { sinceMs, cursors })
   }
 
-  /** A change from the files did not fit in memory. Only the last checkpoint tells whether a region lacks it. */
+  /**
+   * Records a change from the files that did not fit in memory. Only the last checkpoint shows if a region lacks it.
+   */
   dropped(change: DroppedChange): void {
     const name = `${change.partition} ${change.namespace}`
     if (change.position > (this.#dropped.get(name)?.position ?? 0)) this.#dropped.set(name, change)
@@ -102,7 +107,7 @@ export class Checkpoints {
   take(): { readonly regions: readonly Progress[]; readonly dropped: readonly DroppedChange[] } {
     const regions = [...this.#found].map(([region, { sinceMs, cursors }]) => {
       const held = [...cursors.values()].filter(({ partition }) => this.#deps.store.lastPosition(partition) > 0)
-      return { region, sinceMs, positions: held.filter(isWorthTelling), tombstones: [] }
+      return { region, sinceMs, positions: held.filter(isWorthAnnouncing), tombstones: [] }
     })
     const dropped = [...this.#dropped.values()]
     // A clear has happened, even if the files prove to be void.

@@ -1,10 +1,10 @@
 /**
- * The links of this member to other regions. One in each region is enough, and it may come from either side. Its other end
- * is any member there, the *contact*, which passes changes on (`gateway.ts`). So the regions need no links between all
- * their members, and none knows who is primary in another one.
+ * Maintains this member's links to other regions. One link per region is enough, whichever side has dialled it. Its
+ * other end, the *contact*, can be any member there, and forwards changes to their primaries (`gateway.ts`). Regions
+ * therefore need no full mesh of links, and no knowledge of each other's placement.
  *
- * Contacts are in no view. Nobody pings them, and gossip does not reach them. So a bad path between two regions changes
- * nothing inside of them.
+ * Contacts are in no view, and get neither pings nor gossip, so a bad path between two regions does not affect
+ * membership inside them.
  */
 
 import { within } from '../../base/async.ts'
@@ -16,17 +16,17 @@ import { expandEach, findInTime } from '../../cluster/discovery/sources.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 
 const TICK_MS = 2_000
-/** A contact sends a frame at least every two seconds. */
+/** A contact is dropped after this long without a frame. It normally sends one at least every two seconds. */
 const SILENT_MS_MAX = 5_000
-/** The time between two frames, and that of the way. */
+/** A contact is awake if its last frame is more recent than this: the heartbeat interval, plus the travel time. */
 const AWAKE_MS_MAX = TICK_MS + 500
 /** The failure of a source is logged again after this time. */
 const QUIET_MS = 600_000
-/** The addresses that one search tries. */
+/** Maximum number of addresses that one search dials. */
 const DIALS_MAX = 32
-/** A region that starts waits only 5 s for a contact. So the first search waits only this long for each address. */
+/** A starting region waits only 5 s for a contact, so the first search dials the next address after this time. */
 const NEXT_DIAL_MS = 500
-/** Twice as long as changes take after a cut. */
+/** A contact is steady once its link is this old: twice the time that the backlog of a cut takes to arrive. */
 const STEADY_MS = 10_000
 
 export interface ContactsDeps extends Pick<Context, 'clock' | 'random' | 'links' | 'outbox' | 'log' | 'throttledLog'> {
@@ -76,7 +76,9 @@ export class Contacts {
     return undefined
   }
 
-  /** The same, but only if it has been heard of a moment ago. A read must not wait for a region that is cut off. */
+  /**
+   * Like `in`, but only if the contact has sent a frame recently. A read must not wait for a region that is cut off.
+   */
   awakeIn(region: string): PeerId | undefined {
     const { clock, links } = this.#deps
     const contact = this.in(region)
@@ -89,7 +91,7 @@ export class Contacts {
     return this.awakeIn(region) !== undefined || this.#replacements > 0 || this.#deps.links.isGreeting
   }
 
-  /** The region had the time to tell what it has changed during a cut. */
+  /** Whether the region has been connected for long enough to send what it changed during a cut. */
   isSteadyIn(region: string): boolean {
     const contact = this.awakeIn(region)
     return (
@@ -97,7 +99,7 @@ export class Contacts {
     )
   }
 
-  /** The address and the error of the latest failed dial. Undefined if the region has a contact, or no dial has failed. */
+  /** The address and the error of the latest failed dial. Undefined if the region has a contact, or none failed. */
   whyNoneIn(region: string): string | undefined {
     return this.in(region) === undefined ? this.#failures.get(region) : undefined
   }
@@ -121,7 +123,7 @@ export class Contacts {
     return Promise.all(missing.map(region => this.#dialOneIn(region, isFirst)))
   }
 
-  /** Any member will do. So each one picks at random, and they spread over the region. A dial that hangs blocks no other. */
+  /** Dials addresses in random order, so that the links spread over the region. A dial that hangs blocks no other. */
   async #dialOneIn(region: string, isFirst: boolean): Promise<void> {
     const { clock, random, transport, log } = this.#deps
     const found = await this.#addressesIn(region)

@@ -1,8 +1,9 @@
 /**
- * How far another region has each log, and of which caches it will never hear some changes (regions.md R2, R3).
+ * The cursors of one other region: how far it has each log, and which caches have lost changes that it never received
+ * (regions.md R2, R3).
  *
- * The primary of a partition moves its cursor, and announces it to the other members. So the next primary goes on from
- * there. A position names its epoch, so it counts for any other log only up to the fork.
+ * The primary of a partition advances its cursor and announces it to the other members, so that the next primary can
+ * continue from there. A position names its epoch, so in any other log it is valid only up to the fork.
  */
 
 import type { PeerId } from '../../base/ports/transport.ts'
@@ -18,7 +19,7 @@ import { NO_END } from '../../store/scan.ts'
 const FORGOTTEN_UNITS_MAX = 4_096
 const NONE: readonly never[] = []
 
-/** How much one region has heard. */
+/** The replication progress of one region. */
 export type Progress = Omit<MessageOf<'regionPositions'>, 'type'>
 export type Cursor = Progress['positions'][number]
 
@@ -38,7 +39,7 @@ export class Cursors {
   readonly #unannounced = new Set<number>()
   /** Partitions whose cursor the files lack. They get a position when the other members do. */
   readonly #unsaved = new Set<number>()
-  /** Partitions that this member has given up, and whose next primary has told no position yet. */
+  /** Partitions that this member has given up, and whose next primary has not announced a position yet. */
   readonly #handedOver = new Set<number>()
 
   constructor(deps: CursorsDeps) {
@@ -64,7 +65,7 @@ export class Cursors {
   isUnacknowledged(partition: number, position: number): boolean {
     const upTo = this.positionOf(partition)
     if (position > upTo) return true
-    // A backup may have heard the position of another log, from the other side of a split.
+    // A backup may have received the position of another log, from the other side of a split.
     const own = { history: this.#deps.replicator.historyOf(partition), upTo }
     const history = this.#histories[partition] ?? own.history
     return history !== own.history && position > forkOf(own, { history, upTo })
@@ -96,7 +97,7 @@ export class Cursors {
     this.#unannounced.add(partition)
   }
 
-  /** The region has heard of this list. A later one stays. */
+  /** The region has confirmed this list. If a newer list has replaced it meanwhile, that one stays. */
   toldForgotten(partition: number, namespaces: readonly string[]): void {
     if (this.forgottenIn(partition) === namespaces) this.#forgotten.delete(partition)
   }
@@ -111,7 +112,7 @@ export class Cursors {
 
   // ── other members, and the files ──
 
-  /** This member tells the positions of these partitions once more, because their next primary may have missed them. */
+  /** Announces the positions of these partitions once more, because their next primary may have missed them. */
   handedOver(partitions: readonly number[]): void {
     for (const partition of partitions) {
       this.#handedOver.add(partition)
@@ -123,11 +124,11 @@ export class Cursors {
   announce(isForNewcomer: boolean): readonly Cursor[] {
     const { topology } = this.#deps
     // If all members leave, the last primary of a log may have exited before the newcomer has started.
-    const tellsAll = isForNewcomer && topology.state === 'leaving' && topology.dataMembers().length === 0
+    const announcesAll = isForNewcomer && topology.state === 'leaving' && topology.dataMembers().length === 0
     const cursors = [...(isForNewcomer ? this.#positions.keys() : this.#unannounced)]
-      .filter(partition => tellsAll || this.#announces(partition))
+      .filter(partition => announcesAll || this.#announces(partition))
       .map(partition => this.#cursorAt(partition))
-      .filter(isWorthTelling)
+      .filter(isWorthAnnouncing)
     if (isForNewcomer) return cursors
     for (const partition of this.#unannounced) this.#unsaved.add(partition)
     this.#unannounced.clear()
@@ -136,9 +137,9 @@ export class Cursors {
 
   #announces(partition: number): boolean {
     const { replicator, topology } = this.#deps
-    // A partition that moves has no primary for a while. So the previous primary tells, until it follows the next one.
+    // A moving partition has no primary for a while, so the previous primary announces until it follows the next one.
     if (lastEpoch(replicator.historyOf(partition)).member !== topology.self) return false
-    // With an empty log, it may never follow. So it also stops when the next primary has told a position.
+    // With an empty log it may never follow, so it also stops once the next primary has announced a position.
     return topology.isPrimaryOf(partition) || this.#handedOver.has(partition)
   }
 
@@ -151,7 +152,7 @@ export class Cursors {
 
   saveAllAgain(): void {
     for (const partition of this.#positions.keys())
-      if (isWorthTelling(this.#cursorAt(partition))) this.#unsaved.add(partition)
+      if (isWorthAnnouncing(this.#cursorAt(partition))) this.#unsaved.add(partition)
   }
 
   #cursorAt(partition: number): Cursor {
@@ -178,7 +179,7 @@ export class Cursors {
       if (forgotten.length > 0) this.noteForgotten(partition, forgotten)
       return
     }
-    // A previous primary and the files do not know what the present one has told or forgotten.
+    // Only the current primary can move a cursor back. A previous primary and the files may be outdated.
     const isPrimary = topology.primaryOf(partition) === peer
     if (isPrimary || !isBehind(cursor, this.#cursorAt(partition))) {
       this.#positions[partition] = position
@@ -191,7 +192,7 @@ export class Cursors {
   }
 }
 
-export function isWorthTelling({ position, forgotten }: Cursor): boolean {
+export function isWorthAnnouncing({ position, forgotten }: Cursor): boolean {
   return position > 0 || forgotten.length > 0
 }
 

@@ -1,20 +1,24 @@
-/** Regions: meshes that tell each other of their changes. `regions.ts` has the overview. */
+/** Regions: separate meshes that replicate their changes to each other. `regions.ts` has the overview. */
 import type { Modules } from '../../member/build-member.ts'
 import type { Feature } from '../../member/feature.ts'
 import { Regions } from './regions.ts'
 
 export function regions(modules: Modules): Feature {
   const { weight, region, regions: others } = modules.settings
-  // A member without keys has no changes to tell.
+  // A member without keys has no changes to send.
   const sources = weight > 0 ? others : new Map()
   const all = new Regions({ ...modules, sources, others: [...others.keys()] })
   const calls = {
     waitForRegions: (cache: string, acked: number, timeoutMs: number) => all.waits.run(cache, acked, timeoutMs)
   }
   if (region === '') return { calls }
-  // It still answers other regions, and passes their changes on. They drop a contact that gives no sign of life.
-  if (sources.size === 0)
-    return { calls, lifecycle: { joined: async () => void all.contacts.start(), stop: () => all.stop() } }
+  // Such a member still forwards the changes of other regions and sends heartbeats, or they would drop its link.
+  if (sources.size === 0) {
+    const joined = async (): Promise<undefined> => {
+      all.contacts.start()
+    }
+    return { calls, lifecycle: { joined, stop: () => all.stop() } }
+  }
   return {
     calls,
     changes: { refusal: namespace => all.refusal(namespace) },

@@ -1,8 +1,8 @@
 /**
- * Makes the changes of other regions, at the primary in this one (regions.md R1).
+ * Applies the changes of other regions, at the primary in this one (regions.md R1).
  *
- * Most caches only drop their value, and the next read loads it. With `regions: 'copy'`, the value comes with the change.
- * Then the later version wins, or what `merge` makes of both, as after a split.
+ * Most caches only drop their value, and the next read loads it. With `regions: 'copy'`, the change carries the value.
+ * The later version then wins, or `merge` combines the two, as after a split.
  */
 import { encodeTags, isTag } from '../../base/codec/tags.ts'
 import type { Primary } from '../../cache/primary/primary.ts'
@@ -20,7 +20,7 @@ import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampOf } from '../../store/version.ts'
 import type { RegionFollower } from './region-follower.ts'
 
-/** Replicas of a database lag behind by less. */
+/** The assumed maximum lag of a database replica. */
 export const REPLICA_MS_MAX = 10_000
 
 export type ForeignChange = MessageOf<'regionChanges'>['parts'][number]['changes'][number]
@@ -35,7 +35,8 @@ export interface ForeignChangesDeps extends Pick<Context, 'catalog' | 'versions'
   readonly primary: Pick<Primary, 'perform' | 'loadCoordinator'>
   readonly replicator: Pick<Replicator, 'mergeValues'>
   /**
-   * The application has just started, and may still declare caches. Only then this member knows how to decide between two values.
+   * True while the application has just started and may still declare caches. Only the declaration determines how to
+   * resolve a conflict between two values.
    */
   readonly awaitsCaches: () => boolean
   readonly followerOf: (
@@ -50,7 +51,7 @@ export class ForeignChanges {
     this.#deps = deps
   }
 
-  /** Returns the number of backups that must hear of it. Undefined if the other region must send it again. */
+  /** Returns the number of backups that must receive the change. Undefined if the other region must resend it. */
   make(change: ForeignChange, region: string): number | undefined {
     const { store, catalog, versions } = this.#deps
     const { namespace, key } = change
@@ -58,7 +59,7 @@ export class ForeignChanges {
     const declared = versions.declared(namespace)
     const backups = own?.backups ?? declared?.backups ?? change.value?.backups ?? 1
     if (!this.#isCopy(change)) {
-      // Only the declaration says whether a later write stays.
+      // Whether a later local write stays depends on the declaration, so wait for that.
       const isLaterWrite = own?.kind === 'value' && own.isForRegions && own.stamp >= change.stamp
       if (isLaterWrite && declared === undefined && this.#deps.awaitsCaches()) return undefined
       return this.#drop(change, own, backups, region) ? backups : 0
@@ -80,29 +81,31 @@ export class ForeignChanges {
   }
 
   /**
-   * The region may have changed this key, and has forgotten it. A copy stays if it is as new as `heldStamp`, the version
-   * there. Returns the number of backups that must hear of it.
+   * Drops a value that the region may have changed in a change that it has forgotten (regions.md R3). A copy stays if
+   * it is as new as `heldStamp`, the version there. Returns the number of backups that must receive the delete.
    */
   doubt({ namespace, key }: RecordKey, heldStamp: number | undefined, region: string): number {
     const { store, primary, meshClock } = this.#deps
     const own = store.record(namespace, key)
-    // This region has changed the key meanwhile. But the other one may have done so later, and a row can be loaded again.
+    // An unacknowledged local change stays, unless it is a value that can be loaded again: the forgotten change may be
+    // the later one.
     if (store.isUnacknowledged(namespace, key) && (this.#takesValues(namespace) || own?.kind !== 'value')) return 0
     if (!this.#takesValues(namespace))
       return this.make({ namespace, key, stamp: meshClock.stamp(), value: undefined }, region) ?? 0
     const stamp = heldStamp === undefined ? meshClock.stamp() : heldStamp - 1
     if (own?.kind !== 'value' || own.stamp > stamp) return 0
-    // The delete is a guess, so it spares other versions of the cache. No region is told of a tombstone with a note.
+    // The delete is a precaution, so it spares other versions of the cache. A tombstone with a note is sent to no
+    // region.
     primary.perform(removeOf(namespace, key, own.backups), { isForRegions: false, stamp, note: this.#deps.region }, [])
     return own.backups
   }
 
-  /** All changes of a part were made. */
+  /** Call it when all changes of a part have been applied. */
   accepted(partition: number, region: string): void {
     this.#deps.followerOf(region)?.accepted(partition)
   }
 
-  /** False if the change only makes the value here old. */
+  /** False if the change is only an invalidation. */
   #isCopy({ namespace, key, value }: ForeignChange): boolean {
     const { store, versions, topology } = this.#deps
     if (value !== undefined || versions.declared(namespace) !== undefined) return this.#takesValues(namespace)
@@ -119,7 +122,7 @@ export class ForeignChanges {
     if (value === undefined || value.freshUntilMs <= meshClock.now()) return true
     const target = { namespace, key, lifetime: value }
     if ([store, softClears].some(clears => clears.tombstoneOver(target, stamp))) return true
-    // If the region has not heard of the clear, its tombstone in the store may have expired.
+    // A clear that the region has not confirmed yet may already have expired from the store.
     return followerOf(region)?.isCleared(target, stamp) === true
   }
 
@@ -134,7 +137,7 @@ export class ForeignChanges {
     return this.#isUnknownIn(region, own)
   }
 
-  /** That region has not heard of this change. The store only knows whether any region lacks it. */
+  /** Whether this particular region lacks the change. The store only tracks whether any region lacks it. */
   #isUnknownIn(region: string, own: StoredRecord | undefined): boolean {
     const follower = this.#deps.followerOf(region)
     if (follower === undefined || own?.isForRegions !== true) return false
@@ -155,7 +158,7 @@ export class ForeignChanges {
     return this.#deps.replicator.mergeValues(own, { ...own, bytes, stamp, ...expiry })
   }
 
-  /** The value here is old. False if a later change of this region stays. */
+  /** Invalidates the local value. Returns false if it stays, because it is a later write of this region. */
   #drop(
     { namespace, key, stamp }: ForeignChange,
     own: StoredRecord | undefined,
@@ -173,7 +176,8 @@ export class ForeignChanges {
     else {
       const isUnacknowledged =
         this.#isUnknownIn(region, own) || this.#isUnknownIn(region, store.record(namespace, ASIDE + key))
-      // The other region will then ask this one for the row. If each asked the other, both loads would wait.
+      // With an unacknowledged local change, the other region will request the row from this one, so this one loads it
+      // itself. If each sent its request to the other, both loads would wait (regions.md R6).
       primary.perform(removeOf(namespace, key, backups), {
         note: isUnacknowledged ? this.#deps.region : region,
         isForRegions: false
@@ -191,12 +195,14 @@ export class ForeignChanges {
     // A touched value has the same version, and a later expiry.
     if (own !== undefined && order === 0 && !this.#lastsLonger(value, own)) return
     const regions = value === undefined ? own?.regions : 'copy'
-    // A region that has not heard of the change here gets this value in its place.
+    // A region that has not received the replaced local change gets this value instead.
     const mark = { isForRegions: store.isUnacknowledged(namespace, key), regions, stamp }
     const others = versions
       .othersOf(namespace)
       .filter(other => !this.#takesValues(other) || store.stampOf(other, key) < stamp)
-    const remove = (): void => void primary.perform(removeOf(namespace, key, backups), mark, others)
+    const remove = (): void => {
+      primary.perform(removeOf(namespace, key, backups), mark, others)
+    }
     if (value === undefined) return remove()
     const { bytes, freshUntilMs, tags } = value
     const ttlMs = freshUntilMs - meshClock.now()
@@ -219,8 +225,9 @@ export class ForeignChanges {
   }
 
   /**
-   * A part of a cache was cleared, or tags. Old rows may be loaded here for some time after that, so the tombstone gets a
-   * later stamp, and covers them too. Copies are not loaded: the later version wins. Several members tell of one clear.
+   * Applies a range or tag tombstone of another region (regions.md R4). Old rows may be loaded here for some time after
+   * the clear, so its stamp is raised to cover them too. Copies are never loaded, so for them the stamp stays. The same
+   * clear can arrive from several members.
    */
   #clearVersion({ stamp, ...clear }: RangeTombstone, isCopiedThere: boolean): void {
     const { store, meshClock, versions } = this.#deps
@@ -231,7 +238,7 @@ export class ForeignChanges {
     // The tombstone of a copy has the same stamp, and covers only lower ones.
     const known = store.tombstoneOver({ namespace, key: kind === 'prefix' ? text : '', lifetime }, stamp - 1)
     const mode = versions.regionsOf(namespace)
-    // A member that starts tells its clears before it knows their caches.
+    // A starting member sends its clears before it knows their caches, even those that are not shared.
     if (mode === 'none') return
     const hasCopies = mode === undefined ? isCopiedThere : sendsValues(mode)
     // A clear with a `foreignStamp` was passed on. This region may have made it, and values written after it must stay.
@@ -241,7 +248,7 @@ export class ForeignChanges {
     // A cut stops the replica too, so all rows up to now may be old. But values that cannot be loaded again must stay.
     const lateMs = versions.isLoadable(namespace) ? Number.POSITIVE_INFINITY : REPLICA_MS_MAX
     const coveredStamp = keepsStamp ? stamp : stamp + stampOf(lateMs)
-    // The new tombstone may replace `known`. If it is told again (regions.md R8), it must cover both clears.
+    // The new tombstone may replace `known`. If it is resent (regions.md R8), it must cover both clears.
     const foreignStamp = Math.max(stamp, known?.foreignStamp ?? known?.stamp ?? 0)
     const own = { stamp: Math.min(meshClock.stamp(), coveredStamp), atMs: meshClock.now(), foreignStamp }
     store.addRangeTombstone({ ...clear, ...own })

@@ -1,7 +1,8 @@
 /**
- * Takes in the changes of other regions. The contact passes each part on to the primary in its own region, with the same
- * message. The primary makes the change, and answers when a backup has it. A change that only the primary has would be lost
- * with it, and never sent again. A clear is answered when all data members have it.
+ * Receives the changes of other regions. The contact forwards each part to its primary in this region, with the same
+ * message type. The primary applies the change, and acknowledges it once a backup has it: the sender never resends an
+ * acknowledged change, so it must survive a crash of the primary. A clear is acknowledged once all data members have
+ * it.
  */
 
 import type { PeerId } from '../../base/ports/transport.ts'
@@ -19,7 +20,7 @@ import { type AnswerDeps, mustLoadAlone, readFor } from './ask.ts'
 import type { ForeignChanges } from './foreign-changes.ts'
 import { modeOf } from './region-follower.ts'
 
-/** A backup that has nothing by then is full or dead, and nobody waits for it. */
+/** Maximum wait for a backup. One that takes longer is assumed to be full or dead. */
 const BACKUP_MS_MAX = 1_000
 const NO_VALUE = { type: 'regionValue', value: undefined } as const
 
@@ -30,7 +31,7 @@ export interface GatewayDeps extends AnswerDeps, Pick<Context, 'links' | 'timeou
   readonly replicator: Pick<Replicator, 'isCaughtUp' | 'confirm' | 'spreadTombstones'>
   readonly changes: ForeignChanges
   readonly readLeases: Pick<ReadLeaseManager, 'unconfirmedOf' | 'afterConfirmed'>
-  /** Whether this region has heard of all changes in the others, except for one of them. */
+  /** Whether this region has received the changes of all other regions, apart from the given one. */
   readonly knowsAllBut: (region: string | undefined) => boolean
 }
 
@@ -43,22 +44,26 @@ export class Gateway {
     server.handle('regionChanges', (peer, { region, parts, tombstones, copied }, respond) => {
       const copiedThere = new Set(copied)
       for (const tombstone of tombstones) changes.clear(tombstone, copiedThere.has(tombstone.namespace))
-      // A contact that has just started may know no data member yet, and so has told none.
+      // A contact that has just started may know no data member yet, and must not confirm a clear that reached nobody.
       const isSpread =
         tombstones.length === 0 || (topology.dataMembers().length > 0 && replicator.spreadTombstones(BACKUP_MS_MAX))
       const mayPassOn = links.regionOf(peer) !== undefined
-      // After `overloaded`, the other region sends the message again. It would not hear `notPrimary` (`cluster/rpc/links.ts`).
-      void Promise.all([this.#take(region, parts, mayPassOn), isSpread]).then(([held, isTold]) =>
-        respond(isTold ? { type: 'regionChanged', held } : { type: 'overloaded' })
+      // `overloaded` makes the other region resend the message. It would not receive `notPrimary`
+      // (`cluster/rpc/links.ts`).
+      void Promise.all([this.#take(region, parts, mayPassOn), isSpread]).then(([held, isDelivered]) =>
+        respond(isDelivered ? { type: 'regionChanged', held } : { type: 'overloaded' })
       )
       return undefined
     })
     server.handle('regionRead', (peer, request, respond) => {
-      if (mustLoadAlone(deps, request.namespace)) return void respond(NO_VALUE)
-      const asker = links.regionOf(peer)
-      if (request.mayLoad || deps.knowsAllBut(asker)) return readFor(deps, request, respond)
+      if (mustLoadAlone(deps, request.namespace)) {
+        respond(NO_VALUE)
+        return undefined
+      }
+      const requester = links.regionOf(peer)
+      if (request.mayLoad || deps.knowsAllBut(requester)) return readFor(deps, request, respond)
       // A contact without keys has no link to a third region, but the primary may have one.
-      const primary = asker === undefined ? undefined : topology.primaryOfKey(request.namespace, request.key)
+      const primary = requester === undefined ? undefined : topology.primaryOfKey(request.namespace, request.key)
       if (primary === undefined || primary === self) respond(NO_VALUE)
       else
         client.begin(primary, request, { timeoutMs }, reply => respond(reply.type === 'regionValue' ? reply : NO_VALUE))
@@ -77,8 +82,9 @@ export class Gateway {
     const held = parts.map(() => false)
     const takeFor = async ([primary, its]: [PeerId | undefined, number[]]): Promise<void> => {
       const own = its.map(place => parts[place] as Part)
-      const answers =
-        primary === self ? await this.#change(region, own) : mayPassOn ? await this.#passOn(primary, region, own) : []
+      let answers: readonly boolean[] = []
+      if (primary === self) answers = await this.#change(region, own)
+      else if (mayPassOn) answers = await this.#passOn(primary, region, own)
       for (const [i, place] of its.entries()) held[place] = answers[i] === true
     }
     await Promise.all([...places].map(takeFor))
@@ -109,7 +115,7 @@ export class Gateway {
     return store.namesIn(partition, 0).filter(({ namespace, key }) => isForgotten(namespace) && !key.startsWith(ASIDE))
   }
 
-  /** Returns the number of backups that must hear of it. */
+  /** Returns the number of backups that must receive the deletes. */
   #dropDoubtful(region: string, part: Part): number {
     if (part.forgotten.length === 0) return 0
     const stamps = new Map(part.copies.map(({ digest, stamp }) => [digest, stamp]))

@@ -1,16 +1,16 @@
 /**
- * Another region as a follower of this member: which changes has it not heard of?
+ * Ships this member's changes to one other region, which follows its logs (regions.md R2).
  *
- * Nothing waits in a queue, and no write waits for the region. For each partition there is the position up to which the
- * region has its log. The changes behind it are all that the region lacks, so several changes of one key are sent once. A
- * region that is slow or cut off only lags behind.
+ * There is no separate queue, and no write waits for the region. For each partition, a cursor marks how far the region
+ * has the log. The records after it are all that the region lacks, so several changes of one key are sent once. A
+ * region that is slow or cut off merely lags behind.
  *
  *   log has grown ─▶ noted ─▶ a few milliseconds ─▶ batch ─▶ held there by a primary and its backup ─▶ position
  *                      ▲                              └─ refused, late or lost ─┐
  *                      └────────────────────────────────────────────────────────┘
  *
- * Only the primary tells the region, and `cursors.ts` has the positions. Records that are not cross-region changes are
- * skipped: they were loaded, or came from another region.
+ * Only the primary of a partition sends it, and `cursors.ts` keeps the positions. Records that were loaded, or that
+ * came from another region, are skipped.
  */
 import { LRUCache } from 'lru-cache'
 import { recordName } from '../../base/bytes.ts'
@@ -35,27 +35,27 @@ import { CLOCKS_APART_STAMPS, stampOf } from '../../store/version.ts'
 import type { Contacts } from './contacts.ts'
 import { Cursors, type CursorsDeps, type Progress } from './cursors.ts'
 
-/** A single change leaves at once. Further ones of this time share a message, which costs a system call at each end. */
+/** A single change is sent at once. Further ones within this time are batched, to save system calls at both ends. */
 const GATHER_MS = 20
-/** So many messages are on their way at once. With one at a time, a change would wait for the round trip before it. */
+/** Maximum number of batches in flight. With only one, a change would wait for the round trip of the previous one. */
 const BATCHES_MAX = 32
 const BATCH_PARTS_MAX = 256
 const BATCH_BYTES_MAX = 64 * 1024
-/** A batch has this time for each `ANSWER_BYTES` that are on their way. Otherwise a slow path would carry it again for ever. */
+/** The timeout of a batch, per `ANSWER_BYTES` in flight. With a fixed one, a slow path would resend it forever. */
 const ANSWER_MS_MAX = 3_000
 const ANSWER_BYTES = 128 * 1024
 const RETRY_MS = 200
-/** The members of a region that starts name times that are closer to each other. */
+/** Start times that differ by less than this belong to the same start of a region. */
 const ONE_START_MS = 1_000
-/** A member with files has written a change by then (`persist`). */
+/** Maximum time until a member with `persist` has written a change to disk. */
 const UNWRITTEN_MS_MAX = 2_000
-/** So many copies may come before the next batch has passed them over. */
+/** Maximum number of received copies that are remembered until the next batch has skipped them. */
 const RECEIVED_MAX = 4_096
 
 type Part = MessageOf<'regionChanges'>['parts'][number]
 type Version = Pick<StoredRecord, 'namespace' | 'key' | 'stamp'>
 
-/** Range and tag tombstones that the region has not heard of. They have the limits of the store, and do not expire. */
+/** Range and tag tombstones that the region has not confirmed. They have the limits of the store, and do not expire. */
 interface Clears {
   /** When the first of them was made. */
   sinceMs: number
@@ -64,7 +64,7 @@ interface Clears {
 
 const NONE: readonly never[] = []
 
-interface PartUnderWay {
+interface PartInFlight {
   readonly part: Part
   readonly bytes: number
   /** The region has the log up to here when it has the part. */
@@ -92,23 +92,26 @@ export class RegionFollower {
   readonly #deps: RegionFollowerDeps
   /** Partitions that may have changes for the region. */
   readonly #grown = new Set<number>()
-  readonly #underWay = new Map<number, PartUnderWay>()
+  readonly #partsInFlight = new Map<number, PartInFlight>()
   /** For each of these partitions, the time of the oldest change that the region may lack. */
   readonly #unacknowledgedMs = new Float64Array(PARTITIONS)
   /** Partitions in which a value of the region was refused, and the end of the log at the first refusal. */
   readonly #refused = new Map<number, number>()
-  /** The latest copies from the region that a third one must get. If they went back, each would look like a conflict. */
+  /**
+   * The latest copies from the region that must go on to a third one. If they were sent back, each would look like a
+   * conflict.
+   */
   readonly #received = new LRUCache<string, { readonly stamp: number; readonly position: number }>({
     max: RECEIVED_MAX
   })
   /** Since when the region serves without a break, by the mesh clock. 0 if that is unknown. */
   #sinceMs = 0
   /** When the region last confirmed anything, by the mesh clock. */
-  #heardMs: number
+  #lastConfirmedAtMs: number
   /** The clears that it has confirmed just before that. After a cut, they may have been made long ago. */
   #lastConfirmed: { readonly atMs: number; readonly tombstones: readonly RangeTombstone[] }[] = []
   #clears: Clears
-  readonly #clearsUnderWay = new Set<Clears>()
+  readonly #clearsInFlight = new Set<Clears>()
   /** The files have the clears of this list up to this number. */
   #savedClears: { readonly of: Clears; readonly added: number } | undefined
   /** The region has confirmed clears that the files may have. */
@@ -116,7 +119,7 @@ export class RegionFollower {
   /** How often the positions have gone back to 0. */
   #resets = 0
   #batches = 0
-  #bytesUnderWay = 0
+  #bytesInFlight = 0
   /** When the last message left. */
   #sentMs = 0
   #isScheduled = false
@@ -127,7 +130,7 @@ export class RegionFollower {
     this.#deps = deps
     this.cursors = new Cursors(deps)
     this.#inSyncAtMs = deps.clock.monotonic()
-    this.#heardMs = deps.meshClock.now()
+    this.#lastConfirmedAtMs = deps.meshClock.now()
     this.#clears = this.#noClears()
   }
 
@@ -140,8 +143,9 @@ export class RegionFollower {
   }
 
   /**
-   * The region serves since then. If it has served before, it has started anew and lost what it had. Its members may differ
-   * a little about one start. Then some changes are told twice.
+   * Records since when the region has been serving. A later time than the known one means that it has restarted and
+   * lost its data, so everything is resent. Its members may report slightly different times for one start, in which
+   * case some changes are sent twice.
    */
   servesSince(sinceMs: number): void {
     if (sinceMs <= this.#sinceMs || !Number.isFinite(sinceMs)) return
@@ -152,7 +156,7 @@ export class RegionFollower {
         `the region '${region}' has started anew, so it gets all changes and copies again; there is nothing to do`
       )
     this.#sinceMs = sinceMs
-    this.#clearAgain()
+    this.#resendRecentClears()
     this.#received.clear()
     this.cursors.reset()
     this.#resets++
@@ -160,8 +164,8 @@ export class RegionFollower {
   }
 
   /** A region that comes back with files may lack the clears of its last moments, also its own. */
-  #clearAgain(): void {
-    const sinceMs = this.#heardMs - UNWRITTEN_MS_MAX
+  #resendRecentClears(): void {
+    const sinceMs = this.#lastConfirmedAtMs - UNWRITTEN_MS_MAX
     const { tombstones } = this.#deps.store.rangeTombstonesSince()
     const lost = tombstones.filter(({ atMs, namespace }) => atMs > sinceMs && modeOf(this.#deps, namespace) !== 'none')
     this.#addClears(lost.filter(({ isFolded }) => !isFolded).map(withFirstStamp))
@@ -172,28 +176,28 @@ export class RegionFollower {
 
   /** Partitions with changes that the region has not confirmed. */
   get waiting(): number {
-    return this.#grown.size + this.#underWay.size + this.#clears.tombstones.addedTotal + this.#clearsUnderWay.size
+    return this.#grown.size + this.#partsInFlight.size + this.#clears.tombstones.addedTotal + this.#clearsInFlight.size
   }
 
-  /** The age of the oldest change that the region may not have heard of. */
+  /** The age of the oldest change that the region may not have received. */
   get lagMs(): number {
     const nowMs = this.#deps.clock.monotonic()
     this.#noteInSync(nowMs)
     return nowMs - this.#inSyncAtMs
   }
 
-  /** With steady writes, some change is always on its way. So only the oldest one counts. */
+  /** Under steady writes some change is always in flight, so the lag is measured from the oldest one. */
   #noteInSync(nowMs: number): void {
     if (this.#deps.contacts.in(this.region) === undefined) return
-    const ofChanges = [...this.#grown, ...this.#underWay.keys()].map(
+    const ofChanges = [...this.#grown, ...this.#partsInFlight.keys()].map(
       partition => this.#unacknowledgedMs[partition] as number
     )
     this.#inSyncAtMs = Math.min(nowMs, ...ofChanges, ...this.#allClears.map(({ sinceMs }) => sinceMs))
   }
 
   grown(partition: number): void {
-    // The answer to the part under way will show that there is more.
-    if (this.#underWay.has(partition)) return
+    // If a part is in flight, its reply triggers the check for further changes.
+    if (this.#partsInFlight.has(partition)) return
     if (!this.#grown.has(partition)) this.#unacknowledgedMs[partition] = this.#deps.clock.monotonic()
     this.#grown.add(partition)
     this.#schedule()
@@ -210,7 +214,7 @@ export class RegionFollower {
   }
 
   get #allClears(): readonly Clears[] {
-    return [this.#clears, ...this.#clearsUnderWay]
+    return [this.#clears, ...this.#clearsInFlight]
   }
 
   /** The clears that the region has not confirmed. */
@@ -260,8 +264,8 @@ export class RegionFollower {
   }
 
   /**
-   * A value of the region must wait until the region has the log as it is now. Later changes do not count, because steady
-   * writes would keep the value out for ever.
+   * Whether an incoming value must wait until the region has the log as it was at the first refusal. Later changes do
+   * not count, because steady writes would keep the value out forever.
    */
   mustWait(partition: number): boolean {
     const position = this.#refused.get(partition) ?? this.#deps.store.lastPosition(partition)
@@ -281,7 +285,9 @@ export class RegionFollower {
     return true
   }
 
-  /** Finds what no signal has told: records that were merged or came with the partition, and an end of a cut. */
+  /**
+   * Polls for work that no signal announces: records that were merged or came with a partition, and the end of a cut.
+   */
   look(): void {
     const { topology, store } = this.#deps
     for (const partition of topology.table().partitionsOf(topology.self))
@@ -293,7 +299,7 @@ export class RegionFollower {
     if (this.waiting > 0) this.#schedule()
   }
 
-  /** A member or the files have told their cursors. The positions count for the region that serves since `sinceMs`. */
+  /** Applies cursors from another member or from the files. They are valid for the region's start at `sinceMs`. */
   heard(peer: PeerId, { sinceMs, positions, tombstones }: Progress): void {
     this.#addClears(tombstones)
     this.servesSince(sinceMs)
@@ -318,7 +324,7 @@ export class RegionFollower {
     })
   }
 
-  /** False if there is nothing to send, or no way. */
+  /** False if there is nothing to send, or it cannot be sent now. */
   #sendNext(): boolean {
     const { contacts, region } = this.#deps
     const contact = contacts.in(region)
@@ -331,13 +337,13 @@ export class RegionFollower {
   }
 
   /** Sends the parts, and all clears that wait. */
-  #send(contact: PeerId, parts: readonly PartUnderWay[]): boolean {
+  #send(contact: PeerId, parts: readonly PartInFlight[]): boolean {
     const clears = this.#clears
     const tombstones = clears.tombstones.since()
     if (parts.length + tombstones.length === 0) return false
     if (tombstones.length > 0) {
       this.#clears = this.#noClears()
-      this.#clearsUnderWay.add(clears)
+      this.#clearsInFlight.add(clears)
     }
     const message = {
       type: 'regionChanges',
@@ -347,32 +353,34 @@ export class RegionFollower {
       copied: this.#copiedCachesOf(tombstones)
     } as const
     const resets = this.#resets
-    const batches = ++this.#batches
+    this.#batches++
+    const batches = this.#batches
     this.#sentMs = this.#deps.clock.monotonic()
     const bytes = parts.reduce((sum, part) => sum + part.bytes, 0)
-    this.#bytesUnderWay += bytes
-    const timeoutMs = ANSWER_MS_MAX * Math.max(1, Math.round(this.#bytesUnderWay / ANSWER_BYTES))
+    this.#bytesInFlight += bytes
+    const timeoutMs = ANSWER_MS_MAX * Math.max(1, Math.round(this.#bytesInFlight / ANSWER_BYTES))
     // The reply may wait behind the changes of the other region.
     this.#deps.client.begin(contact, message, { timeoutMs, untilMs: this.#sentMs + TRANSFER_MS_MAX }, reply => {
       this.#batches--
-      this.#bytesUnderWay -= bytes
+      this.#bytesInFlight -= bytes
       const isAnswer = reply.type === 'regionChanged'
-      if (tombstones.length > 0) this.#clearsUnderWay.delete(clears)
+      if (tombstones.length > 0) this.#clearsInFlight.delete(clears)
       if (isAnswer) this.#confirmed(tombstones)
       else this.#addClears(tombstones, clears.sinceMs)
       if (reply.type === 'timeout') this.#deps.contacts.drop(contact)
       // After a reset, the region gets these parts again, with those before them.
       this.#answered(parts, isAnswer && resets === this.#resets ? reply.held : [])
     })
-    // A full link refuses at once, and would get the same clears again in this turn, for ever.
+    // A full link fails the call synchronously. Return false then, or the same clears would be resent in an endless
+    // loop.
     return this.#batches === batches
   }
 
   #confirmed(tombstones: readonly RangeTombstone[]): void {
-    this.#heardMs = this.#deps.meshClock.now()
-    this.#lastConfirmed = this.#lastConfirmed.filter(({ atMs }) => atMs > this.#heardMs - UNWRITTEN_MS_MAX)
+    this.#lastConfirmedAtMs = this.#deps.meshClock.now()
+    this.#lastConfirmed = this.#lastConfirmed.filter(({ atMs }) => atMs > this.#lastConfirmedAtMs - UNWRITTEN_MS_MAX)
     if (tombstones.length === 0) return
-    this.#lastConfirmed.push({ atMs: this.#heardMs, tombstones })
+    this.#lastConfirmed.push({ atMs: this.#lastConfirmedAtMs, tombstones })
     this.#hasConfirmedClears = true
   }
 
@@ -381,7 +389,7 @@ export class RegionFollower {
     return [...namespaces].filter(namespace => sendsValues(modeOf(this.#deps, namespace)))
   }
 
-  #answered(parts: readonly PartUnderWay[], held: readonly boolean[]): void {
+  #answered(parts: readonly PartInFlight[], held: readonly boolean[]): void {
     const refused = parts.filter((_, place) => held[place] !== true)
     for (const [place, { part, position, history, isComplete, takenMs }] of parts.entries()) {
       const { partition } = part
@@ -390,7 +398,7 @@ export class RegionFollower {
         this.cursors.paged.delete(partition)
         this.#unacknowledgedMs[partition] = takenMs
       }
-      this.#underWay.delete(partition)
+      this.#partsInFlight.delete(partition)
       this.cursors.move(partition, position, history)
       this.cursors.toldForgotten(partition, part.forgotten)
       const hasMore = !isComplete || this.cursors.isUnacknowledged(partition, this.#deps.store.lastPosition(partition))
@@ -402,7 +410,7 @@ export class RegionFollower {
           // A last part may be too large for a slow path.
           const paged = this.cursors.paged.get(part.partition)
           if (paged !== undefined) paged.end = NO_END
-          this.#underWay.delete(part.partition)
+          this.#partsInFlight.delete(part.partition)
           this.#grown.add(part.partition)
         }
         this.#schedule()
@@ -410,17 +418,17 @@ export class RegionFollower {
     if (this.#grown.size > 0) this.#schedule()
   }
 
-  /** One part of a partition is on its way at a time. So positions only rise. */
-  #takeParts(): PartUnderWay[] {
+  /** Each partition has at most one part in flight, so its position only moves forward. */
+  #takeParts(): PartInFlight[] {
     const { replicator, stats } = this.#deps
-    const parts: PartUnderWay[] = []
+    const parts: PartInFlight[] = []
     let bytes = 0
     for (const partition of this.#grown) {
       if (parts.length === BATCH_PARTS_MAX || bytes > BATCH_BYTES_MAX) break
       this.#grown.delete(partition)
       const next = replicator.isTaken(partition) ? this.#partOf(partition) : undefined
       if (next === undefined) continue
-      this.#underWay.set(partition, next)
+      this.#partsInFlight.set(partition, next)
       parts.push(next)
       stats.regionChangesSentTotal += next.part.changes.length
       bytes += next.bytes
@@ -428,8 +436,8 @@ export class RegionFollower {
     return parts
   }
 
-  /** Undefined if the region needs to hear nothing of the partition. */
-  #partOf(partition: number): PartUnderWay | undefined {
+  /** Undefined if the partition has nothing to send to the region. */
+  #partOf(partition: number): PartInFlight | undefined {
     const { store, replicator, clock } = this.#deps
     const forgotten = this.cursors.forgottenIn(partition)
     // The region would drop the copies that are still on their way here. `look` tries again.
@@ -443,7 +451,7 @@ export class RegionFollower {
     if (!isComplete)
       this.cursors.paged.set(partition, { position: this.cursors.completeUpTo(partition), end: Math.min(end, last) })
     const position = isComplete ? last : (all.at(-1)?.position ?? after)
-    const changes = all.filter(entry => this.#isToTell(entry)).map(({ record }) => this.#changeOf(record))
+    const changes = all.filter(entry => this.#mustSend(entry)).map(({ record }) => this.#changeOf(record))
     const part = { partition, forgotten, copies: forgotten.length > 0 ? this.#copiesIn(partition) : NONE, changes }
     if (changes.length + part.forgotten.length > 0)
       return { part, bytes: regionPartBytes(part), position, history, isComplete, takenMs: clock.monotonic() }
@@ -454,8 +462,8 @@ export class RegionFollower {
   }
 
   /**
-   * The region keeps these keys, although changes were forgotten. An unacknowledged change replaces its older value
-   * by itself.
+   * The copies that the region may keep, although changes were forgotten (regions.md R3). The key of an unacknowledged
+   * change needs no version, because that change replaces the older value anyway.
    */
   #copiesIn(partition: number): Part['copies'] {
     const { store } = this.#deps
@@ -466,7 +474,7 @@ export class RegionFollower {
     }))
   }
 
-  #isToTell({ record, position }: PositionedRecord): boolean {
+  #mustSend({ record, position }: PositionedRecord): boolean {
     const { stamp, isForRegions } = record
     if (this.isFromRegion(record, position)) return false
     const mode = this.#modeOf(record)
@@ -490,7 +498,7 @@ export class RegionFollower {
   }
 }
 
-/** How much other regions have to do with a cache. Undefined if no member has declared it yet. */
+/** The region mode of a cache. Undefined if no member has declared it yet. */
 export function modeOf({ versions }: Pick<Context, 'versions'>, namespace: string): RegionMode | undefined {
   return isCounter(namespace) ? 'none' : versions.regionsOf(namespace)
 }
@@ -500,7 +508,7 @@ export function withFirstStamp(tombstone: RangeTombstone): RangeTombstone {
   return { ...tombstone, stamp: tombstone.foreignStamp ?? tombstone.stamp }
 }
 
-/** The region that has changed the key. Its tombstone here names it. */
+/** The region that has changed the key, as noted in its tombstone. */
 export function changedIn(record: StoredRecord | undefined): string | undefined {
   return record?.kind === 'tombstone' && record.bytes.length > 0 ? new TextDecoder().decode(record.bytes) : undefined
 }

@@ -1,13 +1,14 @@
 /**
- * The start of a region, at both ends (regions.md R8). A region whose processes all exited has lost what it was told, and no
- * other one notices that. So each member that starts tells the others since when its region serves, and asks for the rest.
+ * Handles the start of a region, at both ends (regions.md R8). A region whose processes have all exited has lost
+ * everything that it received, and the other regions cannot detect that. Each starting member therefore reports since
+ * when its region has been serving, and waits until the others have sent what it lacks.
  *
- *   here ── serves since 9:14 ─▶ contact there ─▶ all members there: 9:14 is new, so tell everything again
- *     ◀── everything is told ──────────┘
+ *   here ── serves since 9:14 ─▶ contact there ─▶ all members there: 9:14 is new, so resend everything
+ *     ◀── everything is sent ──────────┘
  *
- * Until then, a value that is missing here may exist there. A write that began it anew would be the later one, and replace
- * it in all regions. So members are not ready yet, and primaries refuse such writes. A region that can reach no other one
- * starts alone.
+ * Until then, a value that is missing here may exist there. A write that started from an empty value would be the later
+ * one, and replace it in all regions. Members therefore delay their readiness, and primaries refuse such writes. A
+ * region that can reach no other one starts alone.
  */
 import { waitUntil } from '../../base/async.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
@@ -17,14 +18,14 @@ import type { Contacts } from './contacts.ts'
 import type { RegionFollower } from './region-follower.ts'
 import type { RegionWaits } from './region-waits.ts'
 
-/** The other region answers by then, even if it has not told everything. */
-const TELL_MS_MAX = 2_000
+/** The other region replies within this time, even if it has not sent everything yet. */
+const RESEND_MS_MAX = 2_000
 const ANSWER_MS_MAX = 3_000
-/** A region without a contact for so long cannot be reached. */
+/** A region counts as unreachable after this long without a contact. */
 const ALONE_MS = 5_000
-/** Forgotten changes are told by then, and all members have heard so. */
+/** Maximum wait for forgotten changes to be reported to the other region, and for all members to learn of that. */
 const FORGOTTEN_MS_MAX = 10_000
-/** No write is refused for longer after the start, as after a loss of replicas (requests.md Q8). */
+/** Maximum time after the start for which writes are refused, as after a loss of replicas (requests.md Q8). */
 const SYNC_WAIT_MS_MAX = 60_000
 
 export interface RegionStartDeps
@@ -36,9 +37,9 @@ export interface RegionStartDeps
 
 export class RegionStart {
   readonly #deps: RegionStartDeps
-  /** The regions that may have more to tell, and when this member last had a contact there. */
+  /** The regions that may have more to send, and when this member last had a contact there. */
   readonly #unsynced = new Map<RegionFollower, number>()
-  readonly #asked = new Set<RegionFollower>()
+  readonly #requestsInFlight = new Set<RegionFollower>()
   /** Since when this member has had a contact in each region. */
   readonly #linkedMs = new Map<RegionFollower, number>()
 
@@ -48,7 +49,7 @@ export class RegionStart {
     for (const follower of followers) this.#unsynced.set(follower, Number.POSITIVE_INFINITY)
     server.handle('regionStarted', (peer, { sinceMs }, respond) => {
       const region = links.regionOf(peer) ?? ''
-      void waits.missing([{ region, sinceMs }], TELL_MS_MAX).then(missing => {
+      void waits.missing([{ region, sinceMs }], RESEND_MS_MAX).then(missing => {
         const isTold = missing.length === 0 && topology.dataMembers().length > 0
         respond({ type: 'regionTold', isTold, sinceMs: topology.servesSinceMs() })
       })
@@ -57,8 +58,9 @@ export class RegionStart {
   }
 
   /**
-   * Resolves when this member may take partitions. The first one of a region takes over the clock of another region before
-   * that. Otherwise this start may seem to be earlier than the last one. A leaving member has that clock too.
+   * Resolves when this member may take partitions. The first member of a region waits for a contact, to adopt the clock
+   * of another region. Otherwise this start could appear earlier than the previous one. It need not wait if a leaving
+   * member is present, which has that clock too.
    */
   start(): Promise<void> {
     const { clock, contacts, topology } = this.#deps
@@ -72,7 +74,7 @@ export class RegionStart {
     )
   }
 
-  /** Asks all regions that may have more to tell. */
+  /** Reports the start to each region that may have more to send. */
   look(): void {
     const { clock, contacts, topology } = this.#deps
     for (const follower of this.#unsynced.keys()) {
@@ -82,31 +84,35 @@ export class RegionStart {
         continue
       }
       this.#unsynced.set(follower, clock.monotonic())
-      if (this.#mustTellFirst(follower)) continue
+      if (this.#mustReportForgottenFirst(follower)) continue
       const sinceMs = topology.servesSinceMs()
-      if (Number.isFinite(sinceMs) && !this.#asked.has(follower)) void this.#ask(follower, contact, sinceMs)
+      if (Number.isFinite(sinceMs) && !this.#requestsInFlight.has(follower))
+        void this.#reportStart(follower, contact, sinceMs)
     }
   }
 
-  /** The other region would send all its copies again, also those whose deletes are forgotten here (regions.md R9). */
-  #mustTellFirst(follower: RegionFollower): boolean {
+  /**
+   * Forgotten changes must be reported before the start is. Otherwise the other region would resend all its copies,
+   * including those whose deletes were forgotten here (regions.md R9).
+   */
+  #mustReportForgottenFirst(follower: RegionFollower): boolean {
     const { clock, meshClock } = this.#deps
     const linkedMs = this.#linkedMs.get(follower) ?? clock.monotonic()
     this.#linkedMs.set(follower, linkedMs)
     return meshClock.isFromFiles && follower.cursors.hasForgotten && clock.monotonic() - linkedMs < FORGOTTEN_MS_MAX
   }
 
-  async #ask(follower: RegionFollower, contact: PeerId, sinceMs: number): Promise<void> {
-    this.#asked.add(follower)
+  async #reportStart(follower: RegionFollower, contact: PeerId, sinceMs: number): Promise<void> {
+    this.#requestsInFlight.add(follower)
     const request = { type: 'regionStarted', sinceMs } as const
     const reply = await this.#deps.client.ask(contact, request, { timeoutMs: ANSWER_MS_MAX })
-    this.#asked.delete(follower)
+    this.#requestsInFlight.delete(follower)
     if (reply.type !== 'regionTold') return
     follower.servesSince(reply.sinceMs)
     if (reply.isTold) this.#unsynced.delete(follower)
   }
 
-  /** A region that may still tell this one a missing value, and for how long a write has to wait for that at most. */
+  /** A region that may still send a value that is missing here, and the maximum time that a write must wait for it. */
   notSynced(): MessageOf<'regionNotSynced'> | undefined {
     if (this.#unsynced.size === 0) return undefined
     const { clock, meshClock, topology } = this.#deps

@@ -1,8 +1,9 @@
 /**
- * `waitForBackups({ regions: true })`: waits until the other regions have heard of all changes so far.
+ * Implements `waitForBackups({ regions: true })`: waits until the other regions have all changes so far
+ * (regions.md R7).
  *
- * Each member answers for the partitions that it is primary of. This counts only while all members have the same view,
- * because each partition then has one of them. Otherwise all are asked again.
+ * Each member answers for the partitions that it is primary of. The answers are valid only if all members have the same
+ * view, because only then does each partition have exactly one primary. Otherwise all requests are retried.
  */
 import { pause, waitUntil } from '../../base/async.ts'
 import { BackupsError } from '../../base/errors.ts'
@@ -18,7 +19,7 @@ const RETRY_MS = 100
 /** The time that an answer has to travel back, before the caller stops waiting. */
 const RETURN_MS_MAX = 200
 
-/** The regions that must have heard of all changes, and since when each one serves. A member without keys names none, for all. */
+/** The regions to wait for, and since when each has been serving. A member without keys sends none, which means all. */
 type Regions = MessageOf<'waitForRegions'>['regions']
 
 export interface RegionWaitsDeps extends Pick<Context, 'clock' | 'meshClock' | 'client' | 'server' | 'topology'> {
@@ -40,36 +41,38 @@ export class RegionWaits {
     })
   }
 
-  /** Rejects if another region has not heard of everything in time. `acked` backups in this region have it. */
+  /** Rejects if another region has not confirmed all changes in time. `acked` backups in this region have them. */
   async run(cache: string, acked: number, timeoutMs: number): Promise<void> {
     const regions = this.#deps.followers.map(({ region, sinceMs }) => ({ region, sinceMs }))
     const missing = await this.missing(regions, timeoutMs)
-    if (missing.length > 0) throw notHeard(cache, acked, missing)
-    // Without data members, nobody was asked.
+    if (missing.length > 0) throw notConfirmed(cache, acked, missing)
+    // Without data members, no request was sent, so nothing is confirmed.
     const { topology, others } = this.#deps
-    if (topology.dataMembers().length === 0 && others.length > 0) throw notHeard(cache, acked, others)
+    if (topology.dataMembers().length === 0 && others.length > 0) throw notConfirmed(cache, acked, others)
   }
 
-  /** Returns those of the regions that have not heard of all changes in time, and members that cannot tell. */
+  /** Returns the regions that have not confirmed all changes in time, and the members that gave no valid answer. */
   async missing(regions: Regions, timeoutMs: number): Promise<readonly string[]> {
     const { clock, topology } = this.#deps
     const endMs = clock.monotonic() + timeoutMs
     for (;;) {
       const members = topology.dataMembers()
-      const answers = await Promise.all(members.map(({ id }) => this.#ask(id, regions, endMs - clock.monotonic())))
+      const answers = await Promise.all(
+        members.map(({ id }) => this.#requestFrom(id, regions, endMs - clock.monotonic()))
+      )
       const missing = [...new Set(answers.flat())]
       if (missing.length === 0 || clock.monotonic() + RETRY_MS > endMs) return missing
       await pause(clock, RETRY_MS)
     }
   }
 
-  /** Returns the regions that lack a change, or the member itself if it does not know. */
-  async #ask(member: PeerId, regions: Regions, leftMs: number): Promise<readonly string[]> {
+  /** Returns the regions that lack a change, or the member itself if it gave no valid answer. */
+  async #requestFrom(member: PeerId, regions: Regions, leftMs: number): Promise<readonly string[]> {
     const { client, meshClock, topology } = this.#deps
     const untilMs = meshClock.now() + leftMs - Math.min(RETURN_MS_MAX, leftMs / 4)
     const request = { type: 'waitForRegions', viewHash: topology.viewHash(), untilMs, regions } as const
     if (member === topology.self) return this.#unconfirmed(request)
-    // A member that cannot answer does not know. It is asked again until the deadline.
+    // A member that fails to reply counts as missing, so the request is retried until the deadline.
     const reply = await client.ask(member, request, { timeoutMs: leftMs })
     return reply.type === 'regionsConfirmed' ? reply.missing : [member]
   }
@@ -77,9 +80,9 @@ export class RegionWaits {
   async #unconfirmed({ viewHash, untilMs, regions }: MessageOf<'waitForRegions'>): Promise<readonly string[]> {
     const { clock, meshClock, topology, store, replicator } = this.#deps
     const followers = this.#deps.followers.filter(follower => {
-      const asked = regions.find(({ region }) => region === follower.region)
-      if (asked !== undefined) follower.servesSince(asked.sinceMs)
-      return asked !== undefined || regions.length === 0
+      const requested = regions.find(({ region }) => region === follower.region)
+      if (requested !== undefined) follower.servesSince(requested.sinceMs)
+      return requested !== undefined || regions.length === 0
     })
     const endMs = clock.monotonic() + Math.min(untilMs - meshClock.now(), WAIT_MS_MAX)
     const isMoved = (): boolean => topology.viewHash() !== viewHash
@@ -94,7 +97,7 @@ export class RegionWaits {
   }
 }
 
-function notHeard(cache: string, acked: number, missing: readonly string[]): BackupsError {
+function notConfirmed(cache: string, acked: number, missing: readonly string[]): BackupsError {
   return new BackupsError(
     `Expected all regions to have heard of the changes to '${cache}', and these have not confirmed it: ${missing.join(', ')}. The changes stay, and are told as soon as the region can be reached. Call waitForBackups() again, or raise timeout.`,
     { written: true, acked, wanted: acked, missing },

@@ -1,9 +1,10 @@
 /**
- * Several regions, each with a mesh of its own. A change in one of them makes the values in all others old.
+ * Connects this region to the others, each of which has a mesh of its own (regions.md). A change in one region
+ * invalidates the key's value in all others.
  *
- *   write ─▶ primary here ─▶ follower ─▶ contact there ─▶ primary there: the value is removed, and the next read loads it
+ *   write ─▶ primary here ─▶ follower ─▶ contact there ─▶ primary there: the value is dropped; the next read loads it
  *
- * No change goes in circles, because the primary there does not mark it as a cross-region change of its own.
+ * Changes cannot loop, because the receiving primary does not mark its record as one to send to other regions.
  */
 import type { MemberStats } from '../../api/mesh.ts'
 import { waitUntil } from '../../base/async.ts'
@@ -36,17 +37,22 @@ import { RegionStart } from './region-start.ts'
 import { RegionWaits } from './region-waits.ts'
 
 const TICK_MS = 1_000
-/** After a crash, the next primary tells the changes of this time again. */
+/**
+ * Ticks between two announcements of the cursors. After a crash, the next primary resends the changes since the last.
+ */
 const ANNOUNCE_TICKS = 5
-/** A shorter break is nothing that an operator has to know. */
+/** The lag at which a warning is logged. A shorter interruption needs no attention from an operator. */
 const LAG_MS_MAX = 30_000
-/** An application declares its caches this soon after its start. */
+/** How long after its start an application is expected to have declared its caches. */
 const DECLARED_MS_MAX = 5_000
-/** The application starts by then, whatever the other regions have to tell. */
+/** Maximum time for which readiness waits for the changes of other regions. */
 const READY_MS_MAX = 10_000
-/** The last changes are told by then. More may wait for ever, if callers go on or the other region has no data member. */
+/**
+ * Maximum time for sending the last changes when a region shuts down. Without a limit it could wait forever, if callers
+ * keep writing or the other region has no data member.
+ */
 const LAST_MS_MAX = 5_000
-/** Older clears of the store are not told. A member that starts may get so many that they would be folded. */
+/** Older tombstones of the store are not sent. A starting member may receive so many that they would be folded. */
 const NEW_CLEAR_MS_MAX = 60_000
 
 export interface RegionsDeps
@@ -68,15 +74,17 @@ export class Regions implements ChangeFeed, Lifecycle {
   readonly waits: RegionWaits
   readonly #start: RegionStart
   readonly checkpoints: Checkpoints
-  /** Other regions may have keys that this one lacks. So a soft clear is a plain one for their values (regions.md R4). */
+  /**
+   * Other regions may have keys that this one lacks, so a soft clear is a plain clear for their values (regions.md R4).
+   */
   readonly #softClears: RangeTombstones
-  /** Regions that have lagged behind for so long that a warning was logged. */
+  /** The regions for which a lag warning has been logged. */
   readonly #late = new Set<string>()
   /** The application has declared its caches by then. */
   #declaredByMs = Number.POSITIVE_INFINITY
   #hasStarted = false
   #hasAwaitedCaches = false
-  #tellsUntilMs: number | undefined
+  #sendsUntilMs: number | undefined
   #cancelTick: Cancel = () => {}
   #ticks = 0
 
@@ -113,13 +121,13 @@ export class Regions implements ChangeFeed, Lifecycle {
     })
     replicator.lost.on(({ record }) => this.#lost(record))
     links.contactUp.on(() => this.#look())
-    links.up.on(({ peer }) => this.#tellPositions([peer], true))
+    links.up.on(({ peer }) => this.#announcePositions([peer], true))
     links.listen(['regionPositions'], (peer, notice) => this.#followerOf(notice.region)?.heard(peer, notice))
   }
 
   /**
-   * The winning record may not be a cross-region change, for example a loaded value. With copies, some region sends it
-   * (regions.md R3).
+   * Sets aside a change that has lost in a merge of logs, because the winner, such as a loaded value, may not be sent
+   * to other regions. With copies that is unnecessary, because some region sends the winner (regions.md R3).
    */
   #lost(change: StoredRecord): void {
     const { store, primary } = this.#deps
@@ -129,7 +137,10 @@ export class Regions implements ChangeFeed, Lifecycle {
     if (store.stampOf(namespace, ASIDE + key) < stamp) primary.changeApplier.keepAside(change)
   }
 
-  /** A soft clear reaches only data members, and no store spreads it. A newcomer may outlast them all. */
+  /**
+   * A soft clear reaches only data members and is in no store, so it is sent to joining members, which may outlast
+   * them.
+   */
   #softened(tombstone: RangeTombstone): void {
     if (tombstone.isFolded || modeOf(this.#deps, tombstone.namespace) === 'none') return
     this.#cleared(tombstone)
@@ -142,7 +153,8 @@ export class Regions implements ChangeFeed, Lifecycle {
   #cleared(tombstone: RangeTombstone): void {
     const { namespace, atMs, foreignStamp } = tombstone
     const lateMs = this.#deps.tombstoneTtlMs / 2
-    // A region would take a forgotten clear for a new one. Checkpoints and peers name the old clears that it lacks.
+    // Old tombstones are not sent, because a region that has forgotten a clear would take it for a new one. The old
+    // clears that it really lacks are listed by checkpoints and peers.
     if (this.#deps.meshClock.now() - atMs > Math.min(lateMs, NEW_CLEAR_MS_MAX)) return
     // A third region may have forgotten a late clear, and taken older copies from this one since (regions.md R4).
     const isForRegions =
@@ -161,7 +173,7 @@ export class Regions implements ChangeFeed, Lifecycle {
     if (!this.#hasStarted) return this.checkpoints.dropped({ namespace, partition, position })
     for (const follower of this.#followers)
       if (follower.cursors.isUnacknowledged(partition, position)) follower.forgotten(partition, [namespace])
-    // Only this member knows of it, so the others hear the positions with the next tick.
+    // Only this member knows of the loss, so announce the cursors with the next tick.
     this.#ticks = 0
   }
 
@@ -177,7 +189,9 @@ export class Regions implements ChangeFeed, Lifecycle {
     await this.#start.start()
   }
 
-  /** Goes on from the checkpoints, if the files count. The other members hear them too, because they may have no files. */
+  /**
+   * Resumes from the checkpoints if the files are valid, and sends them to the other members, which may have no files.
+   */
   #resume(): void {
     const { self, links, meshClock } = this.#deps
     const { regions, dropped } = this.checkpoints.take()
@@ -206,40 +220,45 @@ export class Regions implements ChangeFeed, Lifecycle {
     return { regions: Object.fromEntries(this.#followers.map(({ region, lagMs }) => [region, { lagMs }])) }
   }
 
-  /** All members of this region leave, so no later primary tells the changes that wait. A region that is cut off misses them. */
+  /**
+   * If all members of this region are leaving, no later primary will send the pending changes, so this one stays until
+   * it has. It does not wait for a region that is cut off.
+   */
   needsPrimary(): boolean {
     const isWaiting = ({ region, waiting }: RegionFollower) => waiting > 0 && this.contacts.mayReach(region)
     const { clock, topology } = this.#deps
     if (topology.nextTable().ids.length > 0 || !this.#followers.some(isWaiting)) return false
-    this.#tellsUntilMs ??= clock.monotonic() + LAST_MS_MAX
-    return clock.monotonic() < this.#tellsUntilMs
+    this.#sendsUntilMs ??= clock.monotonic() + LAST_MS_MAX
+    return clock.monotonic() < this.#sendsUntilMs
   }
 
   /**
-   * False while another region may have added keys of which this one has not heard. If three regions add keys at once, one
-   * may lose some (`foreign-changes.ts`), so that is never certain.
+   * False while another region may have added keys that have not arrived here. If three regions add keys at once, one
+   * may lose some (`foreign-changes.ts`), so with three or more it is always false.
    */
   get knowsOthers(): boolean {
     const isSteady = this.#followers.every(({ region }) => this.contacts.isSteadyIn(region))
     return this.#followers.length < 2 && isSteady && this.#start.notSynced() === undefined
   }
 
-  /** Another region may still have to tell this value, because this one has started a moment ago. */
+  /**
+   * Refuses a write that depends on the old value while this region has just started and may still receive that value.
+   */
   refusal(namespace: string): MessageOf<'regionNotSynced'> | undefined {
     return sendsValues(this.#deps.versions.regionsOf(namespace)) ? this.#start.notSynced() : undefined
   }
 
-  /** Resolves when the other regions have told this one everything, or cannot go on without the application. */
+  /** Resolves when the other regions have sent everything, or when a change must wait for its cache to be declared. */
   async serving(): Promise<void> {
     const { clock } = this.#deps
-    const isTold = (): boolean => this.#hasAwaitedCaches || this.#start.notSynced() === undefined
-    await waitUntil(clock, clock.monotonic() + READY_MS_MAX, isTold)
+    const isSynced = (): boolean => this.#hasAwaitedCaches || this.#start.notSynced() === undefined
+    await waitUntil(clock, clock.monotonic() + READY_MS_MAX, isSynced)
     this.#declaredByMs = clock.monotonic() + DECLARED_MS_MAX
   }
 
   /**
-   * A replica of the database may lag behind a change in another region. If that region could not be asked for the row, the
-   * value is loaded again soon.
+   * The maximum TTL of a row that was loaded here. The local database replica may lag behind a recent change in another
+   * region, so such a row is kept only briefly (regions.md R6).
    */
   rowMsMax(target: TombstoneTarget, beganMs: number): number {
     const { store } = this.#deps
@@ -252,8 +271,8 @@ export class Regions implements ChangeFeed, Lifecycle {
   }
 
   /**
-   * Asks another region for a value (regions.md R6). `onEnd` gets undefined if there is none. Undefined if this region should
-   * load it itself.
+   * Requests a value from another region (regions.md R6). `onEnd` gets undefined if there is none. Returns undefined if
+   * this region should load the key itself.
    */
   ask({ namespace, key }: RecordKey, onEnd: (result: LoadResult | undefined) => void): Cancel | undefined {
     if (modeOf(this.#deps, namespace) === 'none' || mustLoadAlone(this.#deps, namespace)) return undefined
@@ -280,10 +299,10 @@ export class Regions implements ChangeFeed, Lifecycle {
     return contacts.length === 0 ? undefined : askInTurn(this.#deps, contacts, { request, isOutdated, onEnd })
   }
 
-  /** Partitions have another primary. It must know how much of them the other regions have. */
+  /** When partitions move, their new primaries need the cursors of the other regions. */
   tableChanged(lost: readonly number[]): void {
     for (const follower of this.#followers) follower.cursors.handedOver(lost)
-    this.#tellPositions(this.#deps.links.peers())
+    this.#announcePositions(this.#deps.links.peers())
     this.#look()
   }
 
@@ -295,12 +314,12 @@ export class Regions implements ChangeFeed, Lifecycle {
   #tick(): void {
     this.#softClears.expire(this.#deps.meshClock.now())
     this.#look()
-    if (this.#ticks++ % ANNOUNCE_TICKS === 0) this.#tellPositions(this.#deps.links.peers())
+    if (this.#ticks++ % ANNOUNCE_TICKS === 0) this.#announcePositions(this.#deps.links.peers())
     for (const follower of this.#followers) this.#warn(follower)
     this.#cancelTick = this.#deps.clock.after(TICK_MS, () => this.#tick())
   }
 
-  #tellPositions(peers: readonly PeerId[], areNewcomers = false): void {
+  #announcePositions(peers: readonly PeerId[], areNewcomers = false): void {
     for (const follower of this.#followers) {
       const positions = follower.cursors.announce(areNewcomers)
       const tombstones = areNewcomers ? follower.clears.slice(0, CHANGES_MAX) : []
