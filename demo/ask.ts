@@ -1,4 +1,4 @@
-/** Asks a process of the demo by HTTP. An error names the process, and says what has happened. */
+/** Sends an HTTP request to a process of the demo. Its errors name the process and the cause. */
 
 const ANSWER_MS_MAX = 20_000
 

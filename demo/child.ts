@@ -1,4 +1,4 @@
-/** The part of a child process that belongs to the demo. `processes.ts` has the other side. */
+/** Ties a child process to the lifetime of the demo. `processes.ts` is the parent's side. */
 import type { Server } from 'node:http'
 import type { AddressInfo } from 'node:net'
 
@@ -9,9 +9,9 @@ if (!process.connected) process.exit()
 // Ctrl-C reaches all processes of the terminal. The demo stops this one when it exits.
 process.on('SIGINT', () => {})
 
-/** Lets the server listen on any free port, and tells the demo its address. */
+/** Listens on any free port, and sends the address to the parent process. */
 export function announce(server: Server): void {
-  // Clients close idle connections. If the server did so too, a request could meet a closing one and fail.
+  // Leave idle connections to the clients. If the server closed them too, a request could race with the close and fail.
   server.keepAliveTimeout = 0
   server.listen(0, '127.0.0.1', () => {
     const { port } = server.address() as AddressInfo

@@ -57,7 +57,7 @@ async function changePrice(id: string, priceCents: number): Promise<void> {
   else if (product !== undefined) products.set(id, { ...product, priceCents })
 }
 
-/** Returns how often a product was asked for. Without an id, it returns the number of all calls. */
+/** Returns how often a product was queried. Without an id, it returns the total for all products. */
 function countCalls(id: string): number {
   return id === '' ? [...calls.values()].reduce((sum, count) => sum + count, 0) : (calls.get(id) ?? 0)
 }

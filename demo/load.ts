@@ -26,12 +26,12 @@ export class Visitors {
     for (let i = 0; i < VISITORS; i++) void this.#browse()
   }
 
-  /** Resolves when so many visits have ended. Failed ones count too, so a broken shop does not prolong the wait. */
+  /** Resolves after this number of visits. Failed ones count too, so a broken shop does not prolong the wait. */
   async untilVisits(visits: number): Promise<void> {
     while (this.#views + this.#failed < visits && this.#shops.running.length > 0) await sleep(PAUSE_MS_MAX)
   }
 
-  /** Returns a function that tells how the visits went since this call. */
+  /** Returns a function that summarizes the page views and failures since this call. */
   watch(): () => string {
     const views = this.#views
     const failed = this.#failed
@@ -45,7 +45,7 @@ export class Visitors {
   async #browse(): Promise<never> {
     for (;;) {
       await sleep(Math.random() * PAUSE_MS_MAX)
-      // The shop has not opened yet, or starts again.
+      // The shop has not opened yet, or is restarting.
       if (this.#shops.running.length === 0 || this.#shops.isClosed) continue
       const path = `/products/${popularProduct()}`
       try {

@@ -8,8 +8,8 @@
  *
  * This process has the dashboard. It is a member too, but of weight 0, so it stores no keys.
  *
- * The address of the dashboard is printed when there is something to see. On a busy machine, that may take minutes. So
- * the terminal reports the progress, and nothing gives up because it is late.
+ * The address of the dashboard is printed once there is something to see, which may take minutes on a busy machine. The
+ * start therefore has no timeout, and reports its progress in the terminal.
  */
 import { once } from 'node:events'
 import { mkdtempSync, rmSync } from 'node:fs'
@@ -32,10 +32,10 @@ export { DemoError }
 const LINE_MS = 3_000
 const LATE_MS = 10_000
 const PORTS_TRIED = 100
-/** After so many visits, the cache has saved more database calls than its warm-up has made. */
+/** After this number of visits, the cache has saved more database calls than its warm-up has cost. */
 const FIRST_VISITS = 200
 
-/** Runs until the time is over. Rejects with a `DemoError` if a user can act on the reason. */
+/** Runs for `seconds`. Rejects with a `DemoError` if the user can fix the cause. */
 export async function runDemo({ members, port: firstPort, seconds, hasLoad }: DemoOptions): Promise<void> {
   // `process.exit` stops the child processes too.
   for (const [signal, code] of Object.entries({ SIGINT: 130, SIGTERM: 143, SIGHUP: 129 })) {
@@ -49,28 +49,28 @@ export async function runDemo({ members, port: firstPort, seconds, hasLoad }: De
   The code of one process is in ${relative('', join(import.meta.dirname, 'shop.js'))}. Ctrl-C ends the demo.
 `)
   let starting = (): string => 'the database and the dashboard'
-  const late = setInterval(() => tell(`This machine is busy. Still starting: ${starting()}.`), LATE_MS)
+  const late = setInterval(() => log(`This machine is busy. Still starting: ${starting()}.`), LATE_MS)
   const openPage = pageOf(server)
-  // Each demo has its own port, so the mesh of another one has another name.
+  // Demos that run at the same time have different ports, which keeps their meshes apart.
   const name = `demo-${port}`
   const [database, mesh] = await Promise.all([start('database.js', []), createMesh({ name, weight: 0, log: false })])
-  mesh.on('join', member => tell(`${nameOf(member)} has joined`))
-  mesh.on('suspect', member => tell(`${nameOf(member)} does not answer`))
-  mesh.on('leave', member => tell(`${nameOf(member)} has departed`))
+  mesh.on('join', member => log(`${nameOf(member)} has joined`))
+  mesh.on('suspect', member => log(`${nameOf(member)} does not answer`))
+  mesh.on('leave', member => log(`${nameOf(member)} has departed`))
   const shops = new Shops(name, database.url, temporaryFolder())
   const visitors = new Visitors(shops)
   const visits = visitors.watch()
   starting = () => `${members - shops.running.length} of ${members} processes`
   const opened = openAll(shops, members).finally(() => clearInterval(late))
   const { actions } = new Scenario(mesh, shops, visitors, database.url)
-  const page = dashboard(mesh, { path: '/', actions: told(actions, opened) })
+  const page = dashboard(mesh, { path: '/', actions: withLogging(actions, opened) })
   openPage(page)
   if (hasLoad) visitors.start()
 
   const show = async (): Promise<void> => {
     await opened
     if (shops.running.length === 0) throw new DemoError('No process of the shop has started. The lines above say why.')
-    tell(`${shops.running.length} of ${members} processes are ready.`)
+    log(`${shops.running.length} of ${members} processes are ready.`)
     if (hasLoad) await visitors.untilVisits(FIRST_VISITS)
     console.log(`\n  See it live:  ${await page.addressOn(server)}\n`)
     console.log(`\nIn all: ${await printMetrics(new Counter(mesh, database.url), seconds)}; ${visits()}.`)
@@ -81,7 +81,7 @@ export async function runDemo({ members, port: firstPort, seconds, hasLoad }: De
   await Promise.race([show(), databaseLost])
 }
 
-/** It is removed when the demo exits, after the processes that write into it. */
+/** The folder is removed when the demo exits, after the processes that write to it have been killed. */
 function temporaryFolder(): string {
   const folder = mkdtempSync(join(tmpdir(), 'cachemesh-demo-'))
   process.once('exit', () => rmSync(folder, { recursive: true, force: true }))
@@ -91,11 +91,10 @@ function temporaryFolder(): string {
 /** The shop opens with the processes that have started. */
 async function openAll(shops: Shops, members: number): Promise<void> {
   const results = await Promise.allSettled(Array.from({ length: members }, () => shops.add()))
-  for (const result of results)
-    if (result.status === 'rejected') tell(`A process is missing: ${result.reason.message}.`)
+  for (const result of results) if (result.status === 'rejected') log(`A process is missing: ${result.reason.message}.`)
 }
 
-/** Returns a function that opens the dashboard. Browsers that come earlier wait for it. */
+/** Returns a function that installs the dashboard's handler. Requests that arrive earlier wait for it. */
 function pageOf(server: Server): (page: Dashboard) => void {
   let open: (page: Dashboard) => void = () => {}
   const opened = new Promise<Dashboard>(resolve => {
@@ -113,16 +112,16 @@ async function printMetrics(counter: Counter, seconds: number): Promise<string> 
     await sleep(Math.min(LINE_MS, leftMs))
     try {
       const now = await counter.count()
-      tell(describe(now, before))
+      log(describe(now, before))
       before = now
     } catch (error) {
-      tell(`No metrics this time: ${(error as Error).message}.`)
+      log(`No metrics this time: ${(error as Error).message}.`)
     }
   }
   return describe(before)
 }
 
-function tell(line: string): void {
+function log(line: string): void {
   const seconds = (performance.now() / 1_000).toFixed(0)
   console.log(`${seconds.padStart(5)} s  ${line}`)
 }
@@ -132,22 +131,22 @@ function nameOf({ pid }: Member): string {
 }
 
 /** Lets each action report its progress in the terminal too. An action waits until the shop is open. */
-function told(actions: Readonly<Record<string, Action>>, opened: Promise<unknown>): Record<string, Action> {
+function withLogging(actions: Readonly<Record<string, Action>>, opened: Promise<unknown>): Record<string, Action> {
   return Object.fromEntries(
     Object.entries(actions).map(([label, act]) => [
       label,
       async report => {
-        tell(`» ${label}`)
+        log(`» ${label}`)
         await opened
         try {
           const result = await act(line => {
-            tell(line)
+            log(line)
             report(line)
           })
-          tell(result)
+          log(result)
           return result
         } catch (error) {
-          tell(`“${label}” failed: ${(error as Error).message}`)
+          log(`“${label}” failed: ${(error as Error).message}`)
           throw error
         }
       }

@@ -11,7 +11,7 @@ export interface Metrics {
 
 export const NO_METRICS: Metrics = { reads: 0, readsInProcess: 0, calls: 0 }
 
-/** Returns how often the database was asked for this product, or without an id, for any. */
+/** Returns how often the database was queried for this product, or without an id, for any. */
 export function countCalls(databaseUrl: string, id = ''): Promise<number> {
   return ask('the database', `${databaseUrl}/calls/${id}`)
 }
@@ -32,7 +32,7 @@ export class Counter {
     for (const { member, caches } of members) {
       if (caches.products !== undefined) this.#reads.set(member, caches.products.reads)
     }
-    // This process has no reads of its own.
+    // This process always reports, but serves no reads, so at least one other report is needed.
     if (members.length < 2)
       throw new Error('no process of the shop has answered. All of them start, or this machine is very busy')
     const all = [...this.#reads.values()]

@@ -13,7 +13,7 @@ Socket.prototype.connect = function (this: Socket, ...args: unknown[]): Socket {
   Reflect.apply(connect, this, args)
   // `net.connect` passes its options within a list.
   const { port, path } = args.flat()[0] as { port?: number | string; path?: string }
-  // Processes of one machine prefer socket files, which have no port. If that fails, they connect by ports.
+  // Processes on one machine prefer socket files, which have no port to block. Refusing them forces a fallback to TCP.
   if (path !== undefined) return this.destroy(new Error('the demo can split only connections with ports'))
   opened.set(this, Number(port))
   this.once('close', () => opened.delete(this))

@@ -16,7 +16,7 @@ FROM json_to_recordset($1) AS product (id text, name text, "priceCents" int, bes
 /** Starts PostgreSQL with a table of these products. Undefined: the package is not installed. */
 export async function startPostgres(products: readonly Product[]): Promise<PGlite | undefined> {
   const pglite = await import('@electric-sql/pglite').catch((error: NodeJS.ErrnoException) => {
-    // Yarn's Plug'n'Play has the code of `require`, without ERR_.
+    // The code is ERR_MODULE_NOT_FOUND, or MODULE_NOT_FOUND with Yarn's Plug'n'Play.
     if (!error.code?.endsWith('MODULE_NOT_FOUND')) throw error
   })
   const postgres = await pglite?.PGlite.create()

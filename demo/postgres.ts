@@ -1,4 +1,4 @@
-/** Asks the PostgreSQL of the demo, which runs in the process of the database. An application has the package `pg`. */
+/** An HTTP client for the PostgreSQL in the demo's database process. A real application would use the package `pg`. */
 import { ask } from './ask.ts'
 
 /** PostgreSQL takes some seconds to start, and on a busy machine minutes. */

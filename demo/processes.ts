@@ -2,7 +2,7 @@
 import { type ChildProcess, fork } from 'node:child_process'
 import { join } from 'node:path'
 
-/** The demo cannot go on. The message says what to do. */
+/** A fatal error of the demo, whose message explains what to do. */
 export class DemoError extends Error {}
 
 /** Warnings of the mesh are among the events of the dashboard. In the terminal, they would hide the scenario's output. */
@@ -33,7 +33,7 @@ export function start(program: string, args: readonly string[], env: NodeJS.Proc
   const ended = new Promise<void>(resolve => child.once('exit', () => resolve()))
   return new Promise((resolve, reject) => {
     child.once('message', url => resolve({ child, url: url as string, ended }))
-    // A message to a process that has just been killed is an error too. Nobody waits for its answer.
+    // Sending a message to a process that has just been killed also emits an error. The promise has settled by then.
     child.on('error', reject)
     child.once('exit', (code, signal) => {
       children.delete(child)

@@ -1,6 +1,6 @@
 /**
- * The buttons of the dashboard. Each does something to the shop that a cache must survive, and tells what came of it.
- * All numbers are measured.
+ * The buttons of the dashboard. Each does something to the shop that a cache must survive, and reports the outcome. All
+ * numbers are measured.
  */
 import { spawn } from 'node:child_process'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -32,11 +32,11 @@ interface Turn {
 export class Scenario {
   readonly actions = this.#inTurns({
     '1,000 readers want one missing key': report => this.#wantMissingKey(report),
-    'Kill a process': report => this.#whole(2, () => this.#kill(report)),
-    'Freeze one': report => this.#whole(2, () => this.#freeze(report)),
-    'Add one': () => this.#whole(0, () => this.#add()),
-    'Restart all': report => this.#whole(1, () => this.#restartAll(report)),
-    'Split the network': report => this.#whole(2, () => this.#split(report)),
+    'Kill a process': report => this.#ifUnsplit(2, () => this.#kill(report)),
+    'Freeze one': report => this.#ifUnsplit(2, () => this.#freeze(report)),
+    'Add one': () => this.#ifUnsplit(0, () => this.#add()),
+    'Restart all': report => this.#ifUnsplit(1, () => this.#restartAll(report)),
+    'Split the network': report => this.#ifUnsplit(2, () => this.#split(report)),
     'Heal it': report => this.#heal(report),
     'Write here, read there': report => this.#writeHereReadThere(report),
     'Change a price in the database': report => this.#changeInDatabase(report)
@@ -127,7 +127,7 @@ export class Scenario {
     return `Process ${pid} was open after ${openAfter}, with ${counted(values, 'value')} from the others and not from the database. Meanwhile: ${visits()}.`
   }
 
-  /** The visitors wait outside, so all calls of the database meanwhile are for values that are not back. */
+  /** The shop is closed to visitors during the restart, so each database call is for a value that was not restored. */
   async #restartAll(report: Report): Promise<string> {
     const shops = [...this.#shops.running]
     this.#shops.isClosed = true
@@ -162,7 +162,7 @@ export class Scenario {
     return `After ${after}, each side went on alone. This dashboard shows one side. Meanwhile: ${visits()}.`
   }
 
-  /** Before it heals the network, it changes a price. The far side hears of that only afterwards, or from PostgreSQL. */
+  /** Changes a price, and then heals the network. The far side learns the price only after that, or from PostgreSQL. */
   async #heal(report: Report): Promise<string> {
     const { running } = this.#shops
     const near = running.find(shop => !this.#farSide.includes(shop))
@@ -189,7 +189,7 @@ export class Scenario {
   /** Returns the new price. */
   async #changePriceHere(near: Shop, path: string, report: Report): Promise<number> {
     const newCents = Math.max(...(await this.#pricesCents(path))) + 1
-    // The other side has just loaded the old price. The later one wins, but the clocks of both sides are not quite equal.
+    // The other side has just loaded the old price. The later write wins, so wait out the clock skew between the sides.
     await sleep(CLOCKS_APART_MS)
     await near.persist(`${path}?priceCents=${newCents}`, { method: 'PUT' })
     const old = (await this.#pricesCents(path)).filter(cents => cents !== newCents).length
@@ -221,7 +221,9 @@ export class Scenario {
     return `${WRITES} writes, ${old} old reads.${reason}`
   }
 
-  /** No process of the shop takes part in the change. If the network is split, both sides hear of it all the same. */
+  /**
+   * No process of the shop takes part in the change. Both sides of a split network still learn of it from PostgreSQL.
+   */
   async #changeInDatabase(report: Report): Promise<string> {
     if (!(await hasPostgres(this.#databaseUrl))) return WITHOUT_POSTGRES
     const id = rareProduct()
@@ -241,8 +243,8 @@ export class Scenario {
     )
   }
 
-  /** Runs an action that needs a whole network and so many processes. */
-  async #whole(shopsMin: number, action: () => Promise<string>): Promise<string> {
+  /** Runs the action only if the network is not split and at least `shopsMin` processes are running. */
+  async #ifUnsplit(shopsMin: number, action: () => Promise<string>): Promise<string> {
     if (this.#farSide.length > 0) return 'The network is split. Heal it first.'
     if (this.#shops.running.length < shopsMin) return 'Only one process is left. Add one first.'
     return action()
@@ -252,7 +254,7 @@ export class Scenario {
     return Object.fromEntries(Object.entries(actions).map(([label, act]) => [label, this.#inTurn(label, act)]))
   }
 
-  /** One button works at a time, and the next one waits. Otherwise, one could kill the process that another asks. */
+  /** Runs the actions one at a time. Otherwise one could kill a process to which another is sending requests. */
   #inTurn(label: string, act: Action): Action {
     return report => {
       const before = this.#last
@@ -292,7 +294,7 @@ function portOf({ addresses: [address = ''] }: Member): number {
   return Number(address.slice(address.lastIndexOf(':') + 1))
 }
 
-/** Waits until something is true. A check that fails is made again. Returns how long that took. */
+/** Polls until the condition holds, and retries a check that throws. Returns the elapsed time as text. */
 async function until(what: string, isTrue: () => boolean | Promise<boolean>): Promise<string> {
   const beganMs = performance.now()
   let why = 'Is this machine busy?'

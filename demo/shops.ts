@@ -5,11 +5,11 @@ import { ask, type Question } from './ask.ts'
 import { type Started, start } from './processes.ts'
 
 export const SHOPS_MAX = 9
-/** The load balancer does not wait for a process as long as a patient client. */
+/** The load balancer's timeout for one attempt, after which it tries another process. */
 const BALANCER_MS_MAX = 2_000
 const TRIES_MAX = 10
 const REST_MS = 5_000
-const AGAIN_MS = 100
+const RETRY_MS = 100
 const PERSIST_MS_MAX = 15_000
 
 export class Shop {
@@ -24,7 +24,7 @@ export class Shop {
     this.#url = url
   }
 
-  /** True for a moment after a request without an answer. */
+  /** True for `REST_MS` after a failed request. The load balancer prefers other processes meanwhile. */
   get isResting(): boolean {
     return performance.now() < this.#restsUntilMs
   }
@@ -38,7 +38,7 @@ export class Shop {
     }
   }
 
-  /** Asks this process again if it refuses. While the mesh changes, it may refuse a write for a moment. */
+  /** Retries the request at this process. While the mesh changes, a process may reject writes for a moment. */
   async persist<Answer>(path: string, question?: Question): Promise<Answer> {
     const untilMs = performance.now() + PERSIST_MS_MAX
     for (;;) {
@@ -46,7 +46,7 @@ export class Shop {
         return await this.request<Answer>(path, question)
       } catch (error) {
         if (performance.now() >= untilMs) throw error
-        await sleep(AGAIN_MS)
+        await sleep(RETRY_MS)
       }
     }
   }
@@ -54,7 +54,7 @@ export class Shop {
 
 export class Shops {
   readonly running: Shop[] = []
-  /** No visitor comes in meanwhile. */
+  /** While true, the visitors send no requests. */
   isClosed = false
   readonly #args: readonly string[]
 
@@ -71,13 +71,13 @@ export class Shops {
     return shop
   }
 
-  /** Returns all processes, each time in another order. */
+  /** Returns all processes, rotated to start at a random one. */
   shuffled(): Shop[] {
     const first = Math.floor(Math.random() * this.running.length)
     return [...this.running.slice(first), ...this.running.slice(0, first)]
   }
 
-  /** Sends a request to one process, and to another if there is no answer. Each load balancer does the same. */
+  /** Sends a request to one process, and retries at another if it fails, as a load balancer would. */
   async request<Answer>(path: string, question: Question = {}): Promise<Answer> {
     for (let tries = 1; ; tries++) {
       const shops = this.shuffled()

@@ -26,7 +26,7 @@ export class Balancer {
     this.#backends.push({ url, requests: new Set() })
   }
 
-  /** Sends no more requests to a process, and resolves when it has answered those that it has. */
+  /** Stops routing requests to a process, and resolves when it has answered those in flight. */
   async drain(url: string): Promise<void> {
     const requests = this.#backends.find(backend => backend.url === url)?.requests ?? []
     this.#backends = this.#backends.filter(backend => backend.url !== url)
@@ -39,7 +39,10 @@ export class Balancer {
 
   #forward(incoming: IncomingMessage, response: ServerResponse): void {
     const backend = this.#next()
-    if (backend === undefined) return void response.writeHead(503).end('No process is ready.')
+    if (backend === undefined) {
+      response.writeHead(503).end('No process is ready.')
+      return
+    }
     const answered = new Promise<void>(resolve => response.once('close', resolve))
     backend.requests.add(answered)
     void answered.then(() => backend.requests.delete(answered))
@@ -47,18 +50,22 @@ export class Balancer {
     const { url: path, method, headers } = incoming
     const outgoing = request(backend.url, { path, method, headers }, answer => {
       response.writeHead(answer.statusCode as number, answer.headers)
-      // If either side breaks off, this closes the other. Nobody is left to tell.
+      // If either side disconnects, `pipeline` closes the other one, so there is nobody to report the error to.
       pipeline(answer, response, () => {})
     })
-    outgoing.on('error', error =>
-      response.headersSent ? response.destroy() : response.writeHead(502).end(error.message)
-    )
+    outgoing.on('error', error => {
+      if (response.headersSent) response.destroy()
+      else response.writeHead(502).end(error.message)
+    })
     incoming.on('error', () => outgoing.destroy()).pipe(outgoing)
   }
 
   #tunnel({ method, url, headers }: IncomingMessage, client: Duplex, head: Buffer): void {
     const backend = this.#next()
-    if (backend === undefined) return void client.destroy()
+    if (backend === undefined) {
+      client.destroy()
+      return
+    }
     const { hostname, port } = new URL(backend.url)
     const upstream = connect(Number(port), hostname)
     const lines = Object.entries(headers).map(([name, value]) => `${name}: ${value}\r\n`)

@@ -18,7 +18,7 @@ const balancer = new Balancer()
 const servers = new Set<Started>()
 let isStopping = false
 
-// npm passes a Ctrl-C on, so it may arrive twice.
+// npm forwards Ctrl-C to its child, so the signal may arrive twice.
 for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, shutDown)
 await run().catch((error: Error) => {
   if (!isStopping) fail(error.message)
@@ -28,7 +28,9 @@ async function run(): Promise<void> {
   const port = await listen(portOption())
   console.log(`Starting PostgreSQL and ${PROCESSES} processes.`)
   const database = await start('database.js', [])
-  void database.ended.then(() => isStopping || fail('The database has exited. Start the example again.'))
+  void database.ended.then(() => {
+    if (!isStopping) fail('The database has exited. Start the example again.')
+  })
   if (!(await hasPostgres(database.url))) fail('The package @electric-sql/pglite is missing. Run `npm install`.')
   const env = {
     // Two examples that run at once have different ports, and so different meshes.
@@ -59,7 +61,7 @@ async function startServer(env: NodeJS.ProcessEnv): Promise<void> {
   void server.ended.then(() => {
     const { pid, signalCode, exitCode } = server.child
     console.log(`Process ${pid} has exited with ${signalCode ?? `code ${exitCode}`}.`)
-    // A process that has crashed is still in the load balancer. The next deploy replaces it.
+    // Remove a crashed process from the load balancer. The next deploy replaces it.
     return balancer.drain(server.url)
   })
 }
