@@ -1,6 +1,6 @@
 /**
- * Reads keys, values and durations from the command line. All of this happens before a mesh is looked for, so a mistake
- * is reported at once.
+ * Parses keys, values and durations from the command line. This happens before the command connects to a mesh, so a
+ * mistake is reported at once.
  */
 import type { Duration, Key } from '../../index.ts'
 import { msOf } from '../shared/amounts.ts'
@@ -9,8 +9,8 @@ import { WrongUsage } from './call.ts'
 const MS_PER_HOUR = 3_600_000
 
 /**
- * A key is a string. If it begins with a bracket or a quote, it is JSON: `["user",42]` is a list key. So every key can be
- * written, also a string that begins with a bracket.
+ * A key is a plain string, unless it begins with a bracket or a quote. Then it is JSON: `["user",42]` is a list key,
+ * and quotes escape a string that begins with a bracket.
  */
 export function parseKey(text: string): Key {
   if (!/^["[]/.test(text)) return text

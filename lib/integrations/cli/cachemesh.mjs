@@ -1,7 +1,7 @@
 #!/usr/bin/env node
 /**
- * The command `cachemesh`, as npm links it. The program itself is `main.ts`, and exists only after a build. npm makes
- * no link to a missing file, so this one is not built. In a clone, it builds the project if that is necessary.
+ * The `cachemesh` executable that npm links. The program itself is `main.ts`, which can run only after a build. npm
+ * does not link a missing file, so this launcher is plain JavaScript. In a clone, it builds the project if necessary.
  */
 import { existsSync } from 'node:fs'
 

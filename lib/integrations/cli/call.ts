@@ -1,6 +1,6 @@
 /**
- * The input and the output of a command. Commands neither print nor terminate the process. So one place decides how an
- * answer looks on a terminal, in a pipe and as JSON, and another one which exit code a failure has.
+ * The input and the output of a command. Commands neither print nor terminate the process: `terminal.ts` renders their
+ * answers for a terminal, a pipe or as JSON, and `main.ts` maps their failures to exit codes.
  */
 import type { OptionName, Options } from './options.ts'
 
@@ -12,7 +12,7 @@ export interface Line {
 export interface Answer {
   /** The answer for people. */
   readonly lines: readonly Line[]
-  /** The answer for programs. Its shape is documented in the help of the command, and stays. */
+  /** The answer for programs. Its shape is stable, and documented in the help of the command. */
   readonly json: unknown
   /** True if this answer takes the place of the one before, on a terminal. */
   readonly isUpdate?: boolean
@@ -33,14 +33,14 @@ export function flagOf(option: OptionName): string {
 export interface Call extends Settings {
   readonly timeoutMs: number
   show(answer: Answer): void
-  /** Waits for a slow reader. False once the output is closed. A command that only prints exits then. */
+  /** Waits until stdout has drained. Resolves to false once it is closed, so that a command can stop printing. */
   isRead(): Promise<boolean>
 }
 
 /** The command line is wrong. The message says what to write instead. */
 export class WrongUsage extends Error {}
 
-/** The mesh cannot do what was asked, or has no such value. The message says what to do. */
+/** The mesh cannot carry out the command, or has no such value. The message explains what to do. */
 export class Refused extends Error {}
 
 /** The answer of a command that has nothing but text. */

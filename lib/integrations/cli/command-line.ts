@@ -82,12 +82,11 @@ function checkArguments(name: string, command: Command, args: readonly string[])
   )
 }
 
-/** The mesh would refuse it too, but with advice for a program. */
+/** The mesh would reject an empty string too, but its error message is written for programmers, not for shell users. */
 function checkNotEmpty({ arguments: names }: Command, args: readonly string[], options: Options): void {
-  const [empty] = [
-    ...args.flatMap((text, place) => (text === '' ? [names[place] ?? names.at(-1)] : [])),
-    ...Object.entries(options).flatMap(([option, text]) => (text === '' ? [`--${option}`] : []))
-  ]
+  const emptyArguments = args.flatMap((text, place) => (text === '' ? [names[place] ?? names.at(-1)] : []))
+  const emptyOptions = Object.entries(options).flatMap(([option, text]) => (text === '' ? [`--${option}`] : []))
+  const [empty] = [...emptyArguments, ...emptyOptions]
   if (empty === undefined) return
   throw new WrongUsage(
     `Expected a value for ${empty}, got an empty string. If it is a variable of the shell, check that it is set.`

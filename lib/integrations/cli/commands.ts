@@ -17,7 +17,7 @@ export interface Command {
   /** A name with '…' stands for one or more of them. It comes last. */
   readonly arguments: readonly string[]
   readonly options: readonly OptionName[]
-  /** The rest that a user should know. */
+  /** The paragraph that follows the summary in the help of the command. */
   readonly details: string
   /** The shape of the answer with `--json`. */
   readonly json?: string
@@ -25,8 +25,8 @@ export interface Command {
   run(call: Call, ...args: string[]): Promise<void>
 }
 
-/** Every command that asks something takes these. */
-const ASKING = ['timeout', 'json', ...MESH] as const
+/** The options of every command that queries a running mesh. */
+const QUERY_OPTIONS = ['timeout', 'json', ...MESH] as const
 
 const KEYS = `A key is a string. If it begins with [ or ", it is read as JSON: '["user",42]' is a list key.`
 
@@ -34,7 +34,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
   top: {
     summary: 'Show members and caches, live.',
     arguments: [],
-    options: ['once', ...ASKING],
+    options: ['once', ...QUERY_OPTIONS],
     details:
       'The rates are those of the last five seconds. HITS is the share of reads that a stored value answered, and LOADS/S the calls of your loaders. DISK is the size of the files, if your mesh has the option persist. Ctrl-C stops it.',
     json: '{ members: [{ id, name, state, keyShare, readsPerSecond, loadsPerSecond, hitRatio, memoryBytes, memoryLimitBytes, diskBytes, safeToStop: { ok, reasons } }], caches: [{ name, readsPerSecond, loadsPerSecond, hitRatio, records, bytes }] }, once a second. Shares are from 0 to 1, and hitRatio is null without reads. A member that does not answer is suspect or silent, and has no safeToStop.',
@@ -44,7 +44,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
   members: {
     summary: 'List the members of the mesh.',
     arguments: [],
-    options: ASKING,
+    options: QUERY_OPTIONS,
     details: 'A member of weight 0 holds no keys.',
     json: '[{ id, name, host, pid, status, weight, zone, addresses }]. The status is alive, suspect or leaving.',
     examples: [
@@ -56,7 +56,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
   explain: {
     summary: 'Tell who has a key, how fresh it is, or why it is missing.',
     arguments: ['<cache>', '<key>'],
-    options: ASKING,
+    options: QUERY_OPTIONS,
     details: KEYS,
     json: 'the result of cache.explain(key): { primary, replicas, entry, deletedAt, load, backOff, origin, mayExist, originWritePending, lastEvents }. Times are milliseconds since 1970, and null means never.',
     examples: ['cachemesh explain products lamp --mesh shop', `cachemesh explain carts '["user",42]' --mesh shop`],
@@ -65,7 +65,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
   get: {
     summary: 'Print a cached value. It never loads.',
     arguments: ['<cache>', '<key>'],
-    options: ASKING,
+    options: QUERY_OPTIONS,
     details: `The value is printed as JSON. ${KEYS}`,
     json: '{ value, version, expiresAt, stale, tags }. expiresAt is in milliseconds since 1970, and null means never.',
     examples: ['cachemesh get products lamp --mesh shop'],
@@ -74,7 +74,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
   set: {
     summary: 'Write a value.',
     arguments: ['<cache>', '<key>', '<json>'],
-    options: ['ttl', ...ASKING],
+    options: ['ttl', ...QUERY_OPTIONS],
     details: `It changes the cache and not your database. A negative number comes at the end, after --. ${KEYS}`,
     json: '{ version }',
     examples: [
@@ -86,7 +86,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
   delete: {
     summary: 'Delete a value, so that the next read loads it again.',
     arguments: ['<cache>', '<key>'],
-    options: ASKING,
+    options: QUERY_OPTIONS,
     details: KEYS,
     json: '{ deleted: true }',
     examples: ['cachemesh delete products lamp --mesh shop'],
@@ -95,7 +95,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
   clear: {
     summary: 'Delete all values of a cache, or those with a prefix.',
     arguments: ['<cache>'],
-    options: [...ASKING, 'prefix'],
+    options: [...QUERY_OPTIONS, 'prefix'],
     details: 'Your processes load the values again when they need them, so the database gets more queries for a while.',
     json: '{ cleared: true }',
     examples: ['cachemesh clear products --mesh shop', 'cachemesh clear products --prefix lamp: --mesh shop'],
@@ -104,7 +104,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
   tag: {
     summary: 'Delete all values with a tag, in all caches.',
     arguments: ['<tag>'],
-    options: ASKING,
+    options: QUERY_OPTIONS,
     details: 'A tag is a string that your application gives to values.',
     json: '{ invalidated: true }',
     examples: ['cachemesh tag category:mugs --mesh shop'],
@@ -113,7 +113,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
   keys: {
     summary: 'List the keys of a cache, in no order.',
     arguments: ['<cache>'],
-    options: [...ASKING, 'prefix'],
+    options: [...QUERY_OPTIONS, 'prefix'],
     details: 'It reads the keys of all members, so a large cache takes a while.',
     json: 'each key: a string or a list.',
     examples: ['cachemesh keys products --mesh shop', 'cachemesh keys products --prefix lamp: --mesh shop'],
@@ -122,7 +122,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
   hot: {
     summary: 'List the keys that are read most.',
     arguments: [],
-    options: ASKING,
+    options: QUERY_OPTIONS,
     details: 'Only reads by other members than the primary of a key count, because they cost a message.',
     json: '[{ cache, key, perSecond, bytesPerSecond, primary }]',
     examples: ['cachemesh hot --mesh shop'],

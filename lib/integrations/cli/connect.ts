@@ -1,9 +1,9 @@
 /**
- * The way into a mesh for a command that asks something and exits. It joins as a client: it dials others, nobody dials
- * it, and it takes no keys.
+ * Connects a short-lived command to a mesh. The process joins as a client: it dials other members, does not listen, and
+ * stores no keys.
  *
- * If no member answers, the user should learn within seconds what was tried. So the search notes which addresses
- * discovery has named, and listens for the warning of the mesh that says why they do not answer.
+ * If no member answers, the user should learn within seconds what was tried. For that error message, the search records
+ * the addresses that discovery returns, and captures the mesh's warning about why they are unreachable.
  */
 import { readFileSync } from 'node:fs'
 import { createMesh, isMeshError, type Logger, local, type Mesh, type MeshOptions, seeds } from '../../index.ts'
@@ -56,23 +56,23 @@ async function findMesh(call: Call): Promise<Mesh> {
   const timer = setTimeout(() => giveUp(why ?? notInTime(call, named)), call.timeoutMs)
   const log: Logger = {
     debug: () => {},
-    // A member has joined the view, so somebody has answered. `createMesh` waits for slow members, and not for ever.
+    // An info line means that a member has joined the view. From here on, the timeout of `createMesh` applies.
     info: () => clearTimeout(timer),
     warn: line => {
       if (!isAloneWarning(line)) return
       why = unreachable(line.err)
-      // With --timeout, the user waits for a member that is slow or still starts.
+      // With --timeout, keep waiting for a member that is slow or still starting.
       if (call.options.timeout === undefined) giveUp(why)
     },
     error: () => {}
   }
   try {
     const joining = joinMesh(call, { discovery: [noting(sourceOf(call), named)], listen: false, log })
-    // A dial cannot be called back. The process exits soon after, and with it the dial.
+    // A dial cannot be cancelled. If the search is aborted, the dial ends when the process exits.
     const mesh = await Promise.race([joining, rejection(search.signal)])
     if (mesh.members.length > 1) return mesh
     if (named.size === 0) throw nobodyHere(name)
-    // The addresses have refused. The warning will say why, unless the next try finds somebody.
+    // No address has accepted the connection. Wait for a retry to succeed, or for the warning with the reasons.
     await mesh.ready({ members: 2, timeout: call.timeoutMs, signal: search.signal })
     return mesh
   } finally {
@@ -80,7 +80,7 @@ async function findMesh(call: Call): Promise<Mesh> {
   }
 }
 
-/** The same source, which also notes the addresses that it names. */
+/** Wraps a discovery source, and adds each address that it finds to `named`. */
 function noting(source: Source, named: Set<string>): Source {
   return {
     ...source,
@@ -116,7 +116,7 @@ function nobodyHere(name: string): Refused {
   )
 }
 
-/** Members on this machine find each other by a hash of the name. So nobody can list the names. */
+/** The name is required. Local discovery publishes only a hash of it, so the running meshes cannot be listed. */
 function meshNameOf({ options, env }: Settings): string {
   const name = options.mesh ?? env.CACHEMESH_NAME
   if (name !== undefined && name !== '') return name
@@ -125,7 +125,7 @@ function meshNameOf({ options, env }: Settings): string {
   )
 }
 
-/** While the secret of the mesh changes, a member needs the old one too. */
+/** During a rotation of the secret, a member needs the old one too. */
 function secretsOf(settings: Settings): string[] | undefined {
   const secrets = [secretOf(settings), settings.env.CACHEMESH_OLD_SECRET || undefined].filter(
     secret => secret !== undefined
@@ -133,7 +133,7 @@ function secretsOf(settings: Settings): string[] | undefined {
   return secrets.length > 0 ? secrets : undefined
 }
 
-/** A secret on the command line would be visible to all users of the machine. So it comes from elsewhere. */
+/** Reads the secret from a file or the environment. On the command line, all users of the machine could see it. */
 function secretOf({ options, env, nameOf = flagOf }: Settings): string | undefined {
   const path = options['secret-file']
   if (path === undefined) return env.CACHEMESH_SECRET === '' ? undefined : env.CACHEMESH_SECRET

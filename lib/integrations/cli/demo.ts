@@ -1,13 +1,13 @@
 /**
  * `demo`: a small shop in several processes, with a dashboard.
  *
- * The demo is an application that uses this package. So it has its own folder beside `lib`, and nothing here imports it
- * before somebody asks for it.
+ * The demo is an ordinary application that uses this package. It lives beside `lib`, and is imported only when this
+ * command runs.
  */
 import { wholeNumber } from './arguments.ts'
 import { type Call, Refused } from './call.ts'
 
-/** Seen from `dist/commonjs`, where the build puts the command. */
+/** Relative to `dist/commonjs`, where the build puts the command. */
 const PROGRAM = new URL('../demo/main.js', import.meta.url).href
 
 export interface DemoOptions {
@@ -22,7 +22,7 @@ export interface DemoOptions {
 
 interface Demo {
   runDemo(options: DemoOptions): Promise<void>
-  /** The reason is one that a user can act on. */
+  /** The class of errors that the user can fix. */
   readonly DemoError: typeof Error
 }
 

@@ -1,4 +1,4 @@
-/** The values of a cache that other processes have declared: `get`, `set` and `delete` for one, and the others for many. */
+/** The commands on values: `get`, `set` and `delete` for one key, and `clear`, `tag` and `keys` for many. */
 import { isMeshError, type PrefixOptions } from '../../index.ts'
 import { parseKey, parseTtl, parseValue } from './arguments.ts'
 import { type Call, Refused, textLines } from './call.ts'
@@ -75,7 +75,7 @@ function rangeOf({ options: { prefix }, timeoutMs }: Call): PrefixOptions {
   return prefix === undefined ? { timeout: timeoutMs } : { prefix: parseKey(prefix), timeout: timeoutMs }
 }
 
-/** The advice of the mesh is for a program, which can declare the codec. */
+/** Replaces the mesh's error, whose advice to declare the codec is of no use on the command line. */
 function refuseUndecodable(cause: unknown): never {
   if (!isMeshError(cause, 'ERR_MESH_VALUE')) throw cause
   throw new Refused('This command cannot decode the value. If the cache has its own codec, use explain.', { cause })

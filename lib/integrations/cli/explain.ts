@@ -1,4 +1,4 @@
-/** `explain`: why a key is as it is, in plain sentences. The primary of the key knows the answer. */
+/** `explain`: requests the state of a key from its primary, and prints it in plain sentences. */
 import { timeText } from '../shared/amounts.ts'
 import { keyReportOf } from '../shared/key-report.ts'
 import { parseKey } from './arguments.ts'

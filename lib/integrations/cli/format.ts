@@ -5,7 +5,7 @@ import type { Line } from './call.ts'
 /** A column of a table. */
 export interface Column<Row> {
   readonly title: string
-  /** Numbers stand at the right. */
+  /** Numbers are aligned to the right. */
   readonly isNumber?: boolean
   text(row: Row): string
 }
@@ -31,7 +31,7 @@ export function table<Row>(
   ]
 }
 
-/** A share of 1. Only all is 100 %: 99.9 % of hits still has misses. */
+/** Formats a share from 0 to 1. It never rounds up to 100 %, because a hit ratio of 99.9 % still has misses. */
 export function percentText(share: number | null): string {
   if (share === null) return '–'
   return `${share === 1 ? 100 : Math.min(Math.round(share * 100), 99)} %`
@@ -47,10 +47,12 @@ export function listText(items: readonly string[]): string {
   return [items.slice(0, -1).join(', '), ...items.slice(-1)].filter(part => part !== '').join(' and ')
 }
 
-/** Caches also store what JSON does not know. Maps and Sets become lists, bytes Base64, and large integers strings. */
+/**
+ * JSON, extended to the other types that caches store: Maps and Sets become lists, bytes Base64, and bigints strings.
+ */
 export function jsonText(value: unknown, indent?: number): string {
   const replace = function (this: Record<string, unknown>, name: string, plain: unknown): unknown {
-    // JSON has asked the value for its own form already, and that of a Buffer is a list of numbers.
+    // `plain` is the result of `toJSON`, which turns a Buffer into a list of numbers. The holder has the original.
     const original = this[name]
     if (typeof original === 'bigint') return String(original)
     if (original instanceof Map || original instanceof Set) return [...original]

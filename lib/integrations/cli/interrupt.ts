@@ -18,7 +18,7 @@ export function interruption(): AbortSignal {
   return controller.signal
 }
 
-/** Resolves after `ms` or when the signal aborts. It keeps the process alive, which a mesh at rest does not do. */
+/** Resolves after `ms` or when the signal aborts. Its timer keeps the process alive, which an idle mesh does not. */
 export async function pause(ms: number, signal: AbortSignal): Promise<void> {
   try {
     await sleep(ms, undefined, { signal })

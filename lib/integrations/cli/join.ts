@@ -1,6 +1,6 @@
 /**
- * `join`: a member by itself. It holds keys like any other member, so values survive a restart of all processes of the
- * application. It has no loaders.
+ * `join`: runs a standalone member. It holds keys like any other member, so values survive a restart of all processes
+ * of the application. It has no loaders.
  */
 import { type Bytes, type Logger, type Mesh, type MeshOptions, seeds } from '../../index.ts'
 import { wholeNumber } from './arguments.ts'
@@ -10,10 +10,12 @@ import { interruption, pause } from './interrupt.ts'
 
 const DAY_MS = 86_400_000
 const MIN_MEMBERS_MAX = 1_024
-/** This member may be the only one with a large cache. A second Ctrl-C or a service manager ends the wait earlier. */
+/**
+ * Long, because this member may have to hand over a large cache. A second Ctrl-C or a service manager cuts it short.
+ */
 const LEAVE_DEADLINE = '5m'
 
-/** Something that the member offers until it leaves. */
+/** A server that runs alongside the member until it leaves. */
 interface Service {
   /** How to use it. */
   readonly text: string
@@ -49,23 +51,23 @@ export function memberOptionsOf(settings: Settings): Omit<MeshOptions, 'name'> {
 }
 
 export async function join(call: Call, open?: (mesh: Mesh) => Promise<Service>): Promise<void> {
-  const say = (text: string): void => call.show({ lines: textLines([text]), json: text })
-  const tell = (_: object, message: string): void => say(message)
-  const log: Logger = { debug: () => {}, info: tell, warn: tell, error: tell }
+  const print = (text: string): void => call.show({ lines: textLines([text]), json: text })
+  const logLine = (_: object, message: string): void => print(message)
+  const log: Logger = { debug: () => {}, info: logLine, warn: logLine, error: logLine }
   const options = memberOptionsOf(call)
-  // Others may hand keys over while this member still joins.
+  // Install the signal handlers first, because others may hand keys over while this member is still joining.
   const interrupted = interruption()
   const mesh = await joinMesh(call, { ...options, log })
   const address = mesh.members.find(({ self }) => self)?.addresses.join(', ')
-  say(`This member of the mesh '${mesh.name}' listens on ${address}. Ctrl-C hands its values over and stops it.`)
+  print(`This member of the mesh '${mesh.name}' listens on ${address}. Ctrl-C hands its values over and stops it.`)
   try {
     const service = await open?.(mesh)
-    for (const line of service?.text.split('\n') ?? []) say(line)
+    for (const line of service?.text.split('\n') ?? []) print(line)
     while (!interrupted.aborted) await pause(DAY_MS, interrupted)
     await service?.close()
   } finally {
     const { records, remaining } = await mesh.leave({ deadline: LEAVE_DEADLINE })
     const lost = remaining.records === 0 ? '' : `, and ${remaining.records} have found no place`
-    say(`This member has left. Others have ${records} of its records${lost}.`)
+    print(`This member has left. Others have ${records} of its records${lost}.`)
   }
 }

@@ -12,7 +12,7 @@ import { harmless, Terminal } from './terminal.ts'
 
 const EXIT_CODES = { done: 0, refused: 1, wrongUsage: 2 } as const
 
-/** The mesh refuses a call with these codes because of what was typed. */
+/** Errors of the mesh that are caused by the command line, and so count as wrong usage. */
 const MISTAKES: ReadonlySet<ErrorCode> = new Set([
   'ERR_MESH_OPTION',
   'ERR_MESH_KEY',
@@ -22,7 +22,7 @@ const MISTAKES: ReadonlySet<ErrorCode> = new Set([
   'ERR_MESH_LISTEN'
 ])
 
-// A broken output does not terminate the process, because a member must hand its values over and leave first.
+// An error on stdout must not terminate the process, because a member has to hand its values over and leave first.
 let outputError: NodeJS.ErrnoException | undefined
 process.stdout.on('error', error => {
   outputError ??= error
@@ -48,7 +48,7 @@ async function isRead(): Promise<boolean> {
 function fail(error: unknown): void {
   const exitCode = exitCodeOf(error)
   if (exitCode === undefined) throw error
-  // The message may quote what was typed, and stays one line all the same.
+  // The message may quote arguments with line breaks, but must stay on one line.
   const message = (error as Error).message.replaceAll('\n', ' ')
   process.stderr.write(`cachemesh: ${harmless(message)}\n`)
   end(exitCode)
@@ -62,11 +62,11 @@ function exitCodeOf(error: unknown): number | undefined {
   return MISTAKES.has(error.code) ? EXIT_CODES.wrongUsage : EXIT_CODES.refused
 }
 
-/** A dial without an answer would keep the process alive, so it is terminated. The empty write waits for all output. */
+/** Exits explicitly, because a pending dial would keep the process alive. The empty write flushes the output first. */
 function end(exitCode: number): void {
   process.stdout.write('', error => {
     const failure: NodeJS.ErrnoException | null | undefined = outputError ?? error
-    // The reader of a pipe, like `head`, may have seen enough.
+    // EPIPE is no failure: a reader like `head` closes the pipe when it has seen enough.
     if (!failure || failure.code === 'EPIPE' || exitCode !== EXIT_CODES.done) process.exit(exitCode)
     process.stderr.write(`cachemesh: The answer cannot be written (${failure.message}). Send it to another place.\n`)
     process.exit(EXIT_CODES.refused)

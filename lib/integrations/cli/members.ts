@@ -7,7 +7,7 @@ import { type Column, keyText, table } from './format.ts'
 import { othersIn, reportsOf } from './reports.ts'
 
 const HOT_LINES_MAX = 20
-/** Replication always lags a little. */
+/** Some replication lag is normal, so a region is shown as behind only from this lag on. */
 const LAG_MS_MIN = 1_000
 
 /** The metrics of the members that have answered. */
@@ -21,13 +21,13 @@ const MEMBER_COLUMNS: readonly Column<Member>[] = [
   { title: 'ADDRESS', text: ({ addresses }) => addresses.join(', ') || 'none, only dials' }
 ]
 
-/** Missing while each name tells its host. The name of a pod does not tell its node. */
+/** Omitted if each member's name already shows its host. The name of a pod, for example, does not show its node. */
 function hostColumn(all: readonly Member[]): readonly Column<Member>[] {
-  const isTold = ({ name, host }: Member): boolean => host.startsWith(name.slice(0, name.lastIndexOf('[')))
-  return all.every(isTold) ? [] : [{ title: 'HOST', text: ({ host }) => host }]
+  const showsHost = ({ name, host }: Member): boolean => host.startsWith(name.slice(0, name.lastIndexOf('[')))
+  return all.every(showsHost) ? [] : [{ title: 'HOST', text: ({ host }) => host }]
 }
 
-/** Missing while this process reaches all members directly, as it should. */
+/** Omitted if this process reaches all members directly, which is the normal case. */
 function linkColumn(all: readonly Member[]): readonly Column<Member>[] {
   if (all.every(({ relay }) => relay === undefined)) return []
   const names = new Map(all.map(({ id, name }) => [id, name]))
@@ -35,7 +35,7 @@ function linkColumn(all: readonly Member[]): readonly Column<Member>[] {
   return [{ title: 'LINK', text }]
 }
 
-/** Missing in a mesh without regions. */
+/** Omitted in a mesh without regions. */
 function regionColumn(all: readonly Member[], reports: Reports): readonly Column<Member>[] {
   const text = ({ id }: Member): string =>
     Object.entries(reports.get(id)?.regions ?? {})

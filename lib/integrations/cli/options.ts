@@ -84,7 +84,7 @@ export const OPTIONS = {
   version: { type: 'boolean', help: 'Print the version of cachemesh.' }
 } as const satisfies Record<string, Option>
 
-/** They say which mesh is meant. */
+/** The options that select a mesh and give access to it. */
 export const MESH = ['mesh', 'seeds', 'secret-file', 'insecure'] as const
 /** The options of a member that holds keys. `cachemesh/register` reads them from environment variables. */
 export const JOINING = ['listen', 'announce', 'memory', 'persist', 'region', 'regions', ...MESH] as const

@@ -1,12 +1,12 @@
 /**
  * The metrics of `top`, computed from snapshots of all members.
  *
- * Members count since their start, and people want to know about now. So the latest snapshot is compared with one from
- * a few seconds ago. With a single second, the hit ratio of a quiet cache would jump.
+ * The counters of a member are totals since its start. To get current rates, the latest snapshot is compared with one
+ * from a few seconds ago. With a window of one second, the hit ratio of a quiet cache would fluctuate.
  */
 import type { CacheStats, Health, Member, MemberStats } from '../../index.ts'
 
-/** `primaryPartitions` counts of so many. */
+/** The number of partitions in a mesh, which turns `primaryPartitions` into a share. */
 const PARTITIONS = 4_096
 
 /** All metrics of one moment. */
@@ -76,7 +76,7 @@ interface Activity {
   readonly loads: number
 }
 
-/** Compares the latest report of a member with its first one. A member that has just come has only one, and no rates. */
+/** Compares the latest report of a member with its first one. A new member has only one report, and so no rates. */
 function activitiesOf(memberId: string, snapshots: readonly Snapshot[]): Activity[] {
   const now = snapshots.at(-1) as Snapshot
   const before = snapshots.find(({ reports }) => reports.has(memberId)) ?? now

@@ -1,4 +1,4 @@
-/** `postgres`: the SQL that makes PostgreSQL tell the mesh which rows have changed. */
+/** `postgres`: prints or applies the SQL for the triggers that record changed rows for the mesh. */
 import { createRequire } from 'node:module'
 import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
@@ -6,19 +6,22 @@ import { reasonOf } from '../postgres/connection.ts'
 import { setupSql } from '../postgres/setup-sql.ts'
 import { type Call, Refused, textLines, WrongUsage } from './call.ts'
 
-/** A trigger needs a lock on its table. While this one waits for it, all later queries of the table wait too. */
+/**
+ * Creating a trigger locks its table. While the statement waits for that lock, it blocks all later queries of the
+ * table.
+ */
 const LOCK_TIMEOUT = "SET lock_timeout = '5s';\n"
 
 export async function postgres({ options, env, show }: Call, ...tables: readonly string[]): Promise<void> {
   const sql = setupSql(tables, { rows: options.rows })
   if (!options.apply) return show({ json: { sql }, lines: textLines(sql.trimEnd().split('\n')) })
-  // A URL often has a password, and all users of a machine can see its command lines.
+  // The URL comes from the environment: it often has a password, and all users of a machine can see its command lines.
   if (!env.DATABASE_URL) throw new WrongUsage('The database has no address. Set DATABASE_URL, as for your application.')
   await apply(LOCK_TIMEOUT + sql, env.DATABASE_URL)
   show({ json: { tables }, lines: textLines([`PostgreSQL notes the changes of ${tables.join(', ')} from now on.`]) })
 }
 
-/** Uses the package that the application has. Both of them run all statements in one transaction. */
+/** Uses whichever of `pg` and `postgres` the application has installed. Both run all statements in one transaction. */
 async function apply(sql: string, url: string): Promise<void> {
   const pg = await packageOf('pg')
   const postgres = pg ?? (await packageOf('postgres'))

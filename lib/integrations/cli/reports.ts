@@ -17,8 +17,8 @@ export async function reportsOf(mesh: Mesh, { timeoutMs }: Call): Promise<Readon
 }
 
 /**
- * A cache that other processes have declared or have records of. A misspelt name would otherwise look like an empty
- * cache, and a write would make a new one that nobody reads.
+ * Opens a cache, after checking that another member has declared it or has records of it. A misspelt name would
+ * otherwise look like an empty cache, and a write would create one that nobody reads.
  */
 export async function cacheOf(mesh: Mesh, name: string, call: Call): Promise<Cache<unknown, Key>> {
   const reports = await reportsOf(mesh, call)

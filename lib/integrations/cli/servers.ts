@@ -7,7 +7,7 @@ import { join } from './join.ts'
 export function redis(call: Call): Promise<void> {
   const { bind, insecure } = call.options
   const password = call.env.CACHEMESH_REDIS_PASSWORD || undefined
-  // All users of a machine can see its command lines, so the password comes from elsewhere.
+  // The password comes from the environment, because all users of a machine can see its command lines.
   if (portIn(bind) !== undefined && password === undefined)
     throw new WrongUsage(
       'A port needs a password for its clients. Set CACHEMESH_REDIS_PASSWORD, or give --bind a path.'

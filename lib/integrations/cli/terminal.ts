@@ -35,7 +35,7 @@ export class Terminal {
   }
 }
 
-/** Shows control characters as escapes. Text of others must not control the terminal, or forge a line. */
+/** Escapes control characters, so that untrusted text cannot control the terminal or forge a line. */
 export function harmless(text: string): string {
   return text.replace(/\p{Cc}/gu, character => `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`)
 }

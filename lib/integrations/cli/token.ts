@@ -1,8 +1,7 @@
 /**
  * `token`: prints the access token for the dashboard of an application.
  *
- * All processes with the secret of the mesh compute the same token. So this one asks nobody, and it works for a mesh of
- * one process too.
+ * The token is derived from the secret of the mesh, so this command computes it without contacting any member.
  */
 import { Lock } from '../dashboard/token.ts'
 import { type Call, textLines } from './call.ts'
