@@ -9,22 +9,20 @@ const AUTHORIZE_MS_MAX = 10_000
 /** Returns undefined if the visitor may see the dashboard. */
 export async function refusalOf(visitor: Visitor, authorize: Authorize): Promise<Response | undefined> {
   if (await inTime(authorize(visitor))) return undefined
-  // With this header, a browser asks for a name and a password.
+  // This header makes a browser prompt for a name and a password.
   return text(401, 'You may not see this dashboard.', {
     'www-authenticate': 'Basic realm="cachemesh", charset="UTF-8"'
   })
 }
 
-/**
- * True if the dashboard itself has sent the request. Another site could otherwise press buttons in a visitor's browser.
- */
+/** True if the dashboard's own page has sent the request. This protects the buttons from cross-site request forgery. */
 export function isSameOrigin({ headers }: Pick<Visitor, 'headers'>): boolean {
   if (headers['sec-fetch-site'] !== undefined) return headers['sec-fetch-site'] === 'same-origin'
   const { origin } = headers
   return typeof origin === 'string' && URL.canParse(origin) && new URL(origin).host === hostOf(headers)
 }
 
-/** True if a page of another origin has sent the request. Older browsers do not say that. */
+/** True if a page of another origin has sent the request. Older browsers omit the header, and yield false. */
 export function isFromElsewhere({ headers }: Pick<Visitor, 'headers'>): boolean {
   return ['cross-site', 'same-site'].includes(String(headers['sec-fetch-site']))
 }

@@ -11,7 +11,7 @@ export interface ActionState {
   readonly isRunning: boolean
 }
 
-/** A loop that reports each of its steps must not push everything else off the dashboard. */
+/** Maximum number of lines from one run, so that a verbose action does not push everything else off the dashboard. */
 const REPORTS_MAX = 100
 
 export class Actions {
@@ -53,7 +53,7 @@ export class Actions {
     } catch (error) {
       const why = error instanceof Error ? error.message : String(error)
       this.#journal.write('failure', `'${label}' failed: ${why}`)
-      // The mesh was not ready for the action, and may be soon.
+      // An error of the mesh may be temporary, so it gets status 503.
       return text(isMeshError(error) ? 503 : 500, `'${label}' failed: ${why}`)
     } finally {
       this.#running.delete(label)

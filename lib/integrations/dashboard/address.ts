@@ -1,14 +1,14 @@
 /**
- * The address of the dashboard, and the line that tells it to a developer.
+ * Computes the address of the dashboard, and prints it for the developer.
  *
- * The line contains the access token. So it goes to a terminal, and never to a log that others may read.
+ * The address contains the access token, so it is printed only to a terminal, never to a log that others may read.
  */
 import cluster from 'node:cluster'
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import type { RequestListener, Server } from 'node:http'
 import type { AddressInfo } from 'node:net'
 
-/** Node tells here of each server that begins to listen. */
+/** The diagnostics channel on which Node reports each server that starts listening. */
 const LISTENING = 'tracing:net.server.listen:asyncEnd'
 
 /** A server of Node, as far as its address needs it. */
@@ -20,18 +20,19 @@ export function originOf(server: Listener): string | undefined {
   if (place === null || typeof place === 'string') return undefined
   const { address, port } = place
   const isEverywhere = address === '::' || address === '0.0.0.0'
-  const host = isEverywhere ? 'localhost' : address.includes(':') ? `[${address}]` : address
+  const literal = address.includes(':') ? `[${address}]` : address
+  const host = isEverywhere ? 'localhost' : literal
   return `${'setSecureContext' in server ? 'https' : 'http'}://${host}:${port}`
 }
 
 /**
- * Writes one line to the terminal when the dashboard has its first server. A server whose listener is the dashboard
- * itself is known as soon as it listens. Any other one is known with its first request.
+ * Prints the dashboard's address once, as soon as its server is known. If the dashboard is the server's request
+ * listener, that is when the server starts listening. Otherwise it is at the first request.
  */
 export class TerminalLine {
   readonly #lineFor: (server: Listener, mountedAt?: string) => Promise<string>
   readonly #onListening: (event: unknown) => void
-  /** The workers of a cluster have one address, so the first of them tells it. */
+  /** The workers of a cluster share one address, so only the first one prints it. */
   #isDone = !process.stderr.isTTY || (cluster.worker?.id ?? 1) > 1
 
   constructor(page: RequestListener, lineFor: (server: Listener, mountedAt?: string) => Promise<string>) {
@@ -49,7 +50,7 @@ export class TerminalLine {
     void this.#lineFor(server, mountedAt).then(line => process.stderr.write(`${line}\n`))
   }
 
-  /** The application tells the address itself. */
+  /** Suppresses the line, because it has been printed or the application shows the address itself. */
   skip(): void {
     this.#isDone = true
     unsubscribe(LISTENING, this.#onListening)

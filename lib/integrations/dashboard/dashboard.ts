@@ -170,7 +170,7 @@ class DashboardHandler {
     try {
       return visit.name === 'actions' ? await this.#act(visit) : await this.#show(visit)
     } catch (error) {
-      // The mesh says what is wrong, for example that this member has left. Anything else is a bug.
+      // An error of the mesh is expected, for example after this member has left. Anything else is a bug.
       if (isMeshError(error)) return text(503, error.message)
       throw error
     }
@@ -186,7 +186,7 @@ class DashboardHandler {
           .split('/')
           .at(-1)}/`
       )
-    // An image of another site could otherwise take the place of a viewer.
+    // Another site could otherwise use up the limited number of viewers, by loading this URL as an image.
     if (name === 'events' && isFromElsewhere(visit))
       return text(403, 'Only the dashboard itself may follow the events.')
     if (name === 'events' && this.#mesh.state === 'left') return text(503, 'This member has left the mesh.')
@@ -214,7 +214,7 @@ class DashboardHandler {
     return this.#actions.run(visit.query.get('run') ?? '')
   }
 
-  /** Everything that a new viewer has missed. */
+  /** The events that bring a new viewer up to date. */
   #greeting(): readonly (readonly [event: string, data: unknown])[] {
     const { lastSample } = this.#sampler
     return [
@@ -232,8 +232,8 @@ async function explainKey(mesh: Mesh, cache: string, typed: string): Promise<Key
 }
 
 /**
- * Somebody who names no key gets one that has a value, and sees how the keys of this cache look. Null means that there is
- * none. Without `example`, the mesh did not answer, and the page asks again.
+ * Returns some key that has a value, to show the user how the keys of this cache look. `example` is null if the cache
+ * is empty. It is missing if the mesh did not answer, and the page then retries.
  */
 async function exampleOf(mesh: Mesh, cache: string): Promise<{ example?: Key | null }> {
   try {
@@ -245,12 +245,12 @@ async function exampleOf(mesh: Mesh, cache: string): Promise<{ example?: Key | n
   }
 }
 
-/** True if no other listener of this server could answer the request, so that it would wait for ever. */
+/** True if the server has no other request listener, so that an unhandled request would hang. */
 function isOnlyListener(server: unknown): boolean {
   return server instanceof EventEmitter && server.listenerCount('request') === 1
 }
 
-/** The answer to a request that nobody else answers. */
+/** The response to a request outside of the dashboard's path, if no other handler can take it. */
 function elsewhere(url: string | undefined, path: string): Response {
   return url === '/' ? redirect(`${path}/`) : text(404, `The dashboard of the mesh is at ${path}/`)
 }

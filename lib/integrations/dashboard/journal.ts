@@ -40,7 +40,7 @@ export class Journal {
     const fresh = members.flatMap(member => {
       const warnings = reports.find(report => report.member === member.id)?.warnings ?? []
       const lastAt = this.#warnedAt.get(member.id) ?? 0
-      // Members that are here are always the last ones.
+      // Reinserting keeps the current members at the end of the map, so the cap below drops departed ones first.
       this.#warnedAt.delete(member.id)
       this.#warnedAt.set(member.id, warnings.at(-1)?.at ?? lastAt)
       return warnings

@@ -1,9 +1,9 @@
-/** Sends web-standard answers through a server of Node. */
+/** Sends a web-standard `Response` through Node's HTTP server. */
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import { pipeline, Readable } from 'node:stream'
 import type { ReadableStream as NodeReadableStream } from 'node:stream/web'
 
-/** Sends the answer. If none can be made, the visitor and the log are told. */
+/** Sends the response. If `answer` throws, the visitor gets status 500 and the process emits a warning. */
 export async function serve(
   answer: () => Promise<Response>,
   request: IncomingMessage,
@@ -25,17 +25,17 @@ function send({ status, headers, body }: Response, request: IncomingMessage, res
     )
   }
   for (const [name, value] of headers) response.setHeader(name, value)
-  // A closing server waits for connections that could be used again.
+  // A closing server waits for keep-alive connections, so an event stream must close its connection when it ends.
   if (request.httpVersionMajor === 1 && isEndless(headers)) response.setHeader('connection', 'close')
   response.writeHead(status)
-  // In Node 24, `pipeline` throws if the visitor has disconnected already, and nobody handles later errors of the body.
-  // With HTTP/2, only the socket tells that.
+  // In Node 24, `pipeline` throws if the visitor has already disconnected, and later errors of the body go unhandled.
+  // With HTTP/2, only the socket shows the disconnect.
   if (body === null || request.method === 'HEAD' || response.destroyed || request.socket.destroyed) {
     void body?.cancel()
     response.end()
     return
   }
-  // It fails if the viewer goes away or is too slow. Then both sides are closed, and the page connects again.
+  // The pipeline fails if the viewer disconnects or is too slow. It then closes both sides, and the page reconnects.
   pipeline(Readable.fromWeb(body as NodeReadableStream), response, () => {})
 }
 

@@ -35,7 +35,10 @@ export function json(value: unknown): Response {
   })
 }
 
-/** Sets the cookie for the folder of the request. That holds under any mount point, and behind a proxy that renames it. */
+/**
+ * Sets the cookie without a `Path`, so it applies to the folder of the request. That works under any mount point, and
+ * behind a proxy that rewrites paths.
+ */
 export function entrance(cookie: string): Response {
   return new Response(null, {
     status: 204,
@@ -71,7 +74,7 @@ export function events(stream: ReadableStream<Uint8Array>): Response {
   })
 }
 
-/** A file of the dashboard. The name is a single word, so nothing outside of the folder can be asked for. */
+/** Serves a file of the page. Only plain file names are accepted, which prevents path traversal. */
 export async function pageFile(name: string): Promise<Response> {
   const file = name === '' ? 'index.html' : name
   const type = TYPES[extname(file)]

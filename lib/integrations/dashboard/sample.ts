@@ -1,8 +1,8 @@
 /**
- * One look at the whole mesh, made of the reports of all members. `Tallies` compares each report with the one before, so
- * that the dashboard shows what has happened since then.
+ * Builds a sample of the whole mesh from the reports of all members. `Tallies` compares each report with the previous
+ * one to compute rates.
  *
- * A member's counters disappear with it. Its last ones stay in the totals, which therefore never fall while the
+ * A member's counters disappear when it departs. Its last values stay in the totals, so that these never fall while the
  * dashboard runs.
  */
 import {
@@ -106,7 +106,7 @@ export interface Sample {
 
 const HOT_KEYS_MAX = 8
 const DEPARTED_MAX = 1_000
-/** A busy member may be late once. */
+/** Number of samples that a busy member may miss before it is shown as silent. */
 const MISSED_MAX = 1
 /** The requests that read values from another member. */
 const READ_REQUESTS = ['read', 'readMany', 'readBackup']
@@ -138,7 +138,7 @@ const NOTHING: Tally = {
 interface Known {
   readonly report: MemberStats
   readonly tally: Tally
-  /** The samples since this report. */
+  /** The number of samples that the member has missed since this report. */
   readonly missed: number
 }
 
@@ -243,7 +243,9 @@ function savedBy({ originReads, originCalls }: Tally): number {
   return Math.max(0, originReads - originCalls)
 }
 
-/** The difference of two tallies of a member. Nobody knows when the counts of a new one began. */
+/**
+ * The difference between two tallies of a member. It is zero for a new member, whose counts cover an unknown period.
+ */
 function stepOf(now: Tally, before: Tally = now): Tally {
   return {
     reads: eachSource(source => Math.max(0, now.reads[source] - before.reads[source])),
@@ -336,9 +338,9 @@ function contentsOf(
     memoryBytes: sum(known, ({ report }) => report.stats.memoryBytes),
     memoryLimitBytes: sum(known, ({ report }) => report.stats.memoryLimitBytes),
     caches: cachesOf(known.map(({ report }) => report)),
-    // Each member tells the region of its own changes, so the one that lags most counts.
+    // Each member replicates its own changes to a region, so the region's lag is the highest one reported.
     regions: lagsOf(known, report => report.regions, Math.max),
-    // One member reads the changes for all. The others hear of it a little later.
+    // One member reads the changes for all, and the others learn of its progress later. The lowest lag is the true one.
     origins: lagsOf(known, report => report.origins, Math.min),
     hotKeys: hotKeys.sort((a, b) => b.perSecond - a.perSecond).slice(0, HOT_KEYS_MAX)
   }

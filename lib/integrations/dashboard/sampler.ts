@@ -1,6 +1,6 @@
 /**
- * Looks at the mesh once a second while somebody watches. All viewers share its samples, so ten open pages cost the
- * members no more than one.
+ * Samples the mesh once a second while the dashboard has a viewer. All viewers share the samples, so ten open pages
+ * cost the members no more than one.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { isMeshError, type Mesh } from '../../index.ts'
@@ -21,7 +21,7 @@ export class Sampler {
   /** Records that have moved since the last second without any. */
   #moved = 0
 
-  /** `onEnd` is told when no sample will follow, for example because this member has left the mesh. */
+  /** `onEnd` is called when no sample will follow, for example because this member has left the mesh. */
   constructor(
     mesh: Mesh,
     journal: Pick<Journal, 'write' | 'noteWarnings'>,
@@ -71,15 +71,15 @@ export class Sampler {
     }
   }
 
-  /** Callers at the same time share a sample. */
+  /** Concurrent callers share one sample. */
   #take(): Promise<Sample> {
-    this.#taking ??= this.#lookAtMesh().finally(() => {
+    this.#taking ??= this.#collect().finally(() => {
       this.#taking = undefined
     })
     return this.#taking
   }
 
-  async #lookAtMesh(): Promise<Sample> {
+  async #collect(): Promise<Sample> {
     const reports = await this.#mesh.allMemberStats({ timeout: '500ms' })
     this.#last = this.#tallies.sample(this.#mesh, reports, Date.now(), performance.now())
     this.#journal.noteWarnings(this.#mesh.members, reports)

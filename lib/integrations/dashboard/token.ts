@@ -1,9 +1,9 @@
 /**
- * The dashboard's access token. No header proves that a visitor sits at this machine, because a proxy may add none. So
- * the dashboard asks for something that only the operator has.
+ * Protects the dashboard with an access token. No header proves that a visitor is on this machine, because a proxy may
+ * add none. The dashboard therefore requires something that only the operator has.
  *
- * The token is derived from the secret of the mesh. So all processes accept it, whichever of them a load balancer asks,
- * and `npx cachemesh token` computes it.
+ * The token is derived from the secret of the mesh. Every process behind a load balancer accepts it, and
+ * `npx cachemesh token` can compute it.
  *
  *   address with #token ─▶ script of `locked.html` ─▶ header `cachemesh-token` ─▶ cookie ─▶ all other requests
  *
@@ -34,7 +34,7 @@ export class Lock {
   async answer({ headers, method, name }: Visit): Promise<Response | undefined> {
     const tokens = await this.#accepted()
     const given = headers['cachemesh-token']
-    // The browser says whether it uses HTTPS. The socket does not, because a proxy may end the encryption.
+    // The `Origin` header shows whether the browser uses HTTPS. The socket does not, because a proxy may terminate TLS.
     const secure = String(headers.origin).startsWith('https:') ? '; Secure' : ''
     if (typeof given === 'string' && isOneOf(tokens, given)) return entrance(`${this.#cookieName()}=${given}${secure}`)
     if (tokensInCookies(headers).some(token => isOneOf(tokens, token))) return undefined
@@ -47,7 +47,7 @@ export class Lock {
     return this.#tokens
   }
 
-  /** Browsers do not tell the ports of a host apart. So the dashboards of two meshes need cookies with two names. */
+  /** Cookies are shared by all ports of a host, so each mesh needs its own cookie name. */
   #cookieName(): string {
     return `cachemesh-${createHash('sha256').update(this.#mesh.name).digest('hex').slice(0, 8)}`
   }
@@ -58,7 +58,7 @@ function tokensInCookies({ cookie = '' }: Visitor['headers']): string[] {
   return [...cookies].map(([, token]) => token as string)
 }
 
-/** The time that this takes tells nothing about the tokens. */
+/** Compares in constant time. */
 function isOneOf(tokens: readonly string[], given: string): boolean {
   const hashOf = (text: string): Buffer => createHash('sha256').update(text).digest()
   return tokens.map(token => timingSafeEqual(hashOf(token), hashOf(given))).includes(true)

@@ -1,15 +1,15 @@
 /**
- * The open pages. All of them get the same server-sent events.
+ * Broadcasts server-sent events to the open pages.
  *
- * A page that reads too slowly is dropped, and connects again by itself. Otherwise its events would pile up in the
- * memory of the application.
+ * A page that reads too slowly is dropped, and reconnects by itself. Otherwise its events would pile up in the memory
+ * of the application.
  */
 import { events, text } from './responses.ts'
 
 export const VIEWERS_MAX = 32
-/** The events that may wait for one viewer. Many lines may come in one turn, in which no page can read. */
+/** Maximum number of events queued for one viewer. It allows for a burst in one turn, during which no page can read. */
 const WAITING_MAX = 256
-/** A sample is large, and counts for so many events. */
+/** A sample is large, so it counts as this number of events. */
 const SAMPLE_WEIGHT = 16
 
 export type Greeting = readonly (readonly [event: string, data: unknown])[]
@@ -67,7 +67,7 @@ export class Viewers {
   readonly #viewers = new Set<Viewer>()
   readonly #onWatched: (isWatched: boolean) => void
 
-  /** `onWatched` is told when the first viewer comes and when the last one has disconnected. */
+  /** `onWatched` is called when the first viewer connects, and when the last one disconnects. */
   constructor(onWatched: (isWatched: boolean) => void) {
     this.#onWatched = onWatched
   }
@@ -97,7 +97,7 @@ export class Viewers {
     }
   }
 
-  /** The pages connect again, and learn then why there is nothing to see. */
+  /** Ends all streams. The pages reconnect, and the response to that explains why the dashboard is unavailable. */
   close(): void {
     for (const viewer of this.#viewers) {
       this.#remove(viewer)

@@ -19,7 +19,10 @@ const HEIGHT = 130
 /** Steps of an axis that are whole numbers of KB, MB or GB. */
 const BYTE_STEPS = Array.from({ length: 40 }, (_, i) => 1024 * 2 ** i)
 
-/** `values` takes a sample. Reads are stacked, and the whole stack is drawn first, so that each source covers the rest. */
+/**
+ * `values` maps a sample to one number for each series. Reads are stacked: the total is drawn first, and each later
+ * series paints over the lower part of the one before.
+ */
 const CHARTS = [
   {
     title: 'Reads',
@@ -96,10 +99,10 @@ class Chart {
     const values = this.#plan.values(sample)
     this.#data = this.#data.map((line, i) => [...line, values[i]].slice(-SECONDS_MAX))
     this.plot.setData([times, ...this.#data])
-    this.#tell(this.plot.cursor.idx)
+    this.#showValue(this.plot.cursor.idx)
   }
 
-  #tell(index) {
+  #showValue(index) {
     if (this.#data[0].length === 0) return
     setText(this.#number, this.#plan.text(this.#data.map(line => line[index ?? line.length - 1] ?? null)))
   }
@@ -131,7 +134,7 @@ class Chart {
           ...(isFilled ? { fill: () => colour(name) } : {})
         }))
       ],
-      hooks: { setCursor: [({ cursor }) => this.#tell(cursor.idx)] }
+      hooks: { setCursor: [({ cursor }) => this.#showValue(cursor.idx)] }
     }
   }
 }

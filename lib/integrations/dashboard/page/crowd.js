@@ -1,11 +1,8 @@
-/**
- * A mesh with more members than anybody reads one by one. Members that differ from the rest keep a line of their own, and
- * all others are counted by host.
- */
+/** Condenses the member list of a large mesh. Outliers keep a line of their own, and all others are grouped by host. */
 
 /** Up to this number, the dashboard names each member, or each host. */
 export const NAMED_MAX = 12
-/** A member differs if it has so many times the usual number. */
+/** A member is an outlier if its reads or its memory exceed the median by this factor. */
 const FACTOR = 3
 /** Below these numbers, a difference is random noise. */
 const READS_MIN = 50
@@ -13,7 +10,10 @@ const BYTES_MIN = 1024 ** 2
 
 export const readsOf = ({ readsPerSecond }) => Object.values(readsPerSecond).reduce((sum, rate) => sum + rate, 0)
 
-/** The members that differ, with the reason if their state does not tell it. The others by host, unless hosts are many too. */
+/**
+ * Splits the members into outliers and groups. An outlier has a reason (`why`) if its load is unusual. The others are
+ * grouped by host, or form a single group if there are too many hosts.
+ */
 export function sortOut(members) {
   if (members.length <= NAMED_MAX) return { single: members.map(member => ({ member })), groups: [] }
   const usual = { reads: median(members.map(readsOf)), bytes: median(members.map(({ memoryBytes }) => memoryBytes)) }
@@ -35,9 +35,13 @@ export function byHost(members, factsOf = member => member) {
   return groups
 }
 
-export const isHeard = ({ isSilent, status }) => !isSilent && status === 'alive'
-const isWell = member => isHeard(member) && member.safeToStop.ok && !(member.diskLagMs > 5_000)
-const urgencyOf = member => (isHeard(member) ? (isWell(member) ? 0 : 1) : 2)
+export const isResponsive = ({ isSilent, status }) => !isSilent && status === 'alive'
+const isWell = member => isResponsive(member) && member.safeToStop.ok && !(member.diskLagMs > 5_000)
+
+function urgencyOf(member) {
+  if (!isResponsive(member)) return 2
+  return isWell(member) ? 0 : 1
+}
 
 function excessOf(member, usual) {
   if (readsOf(member) > Math.max(READS_MIN, FACTOR * usual.reads)) return 'It reads far more than the others.'

@@ -1,9 +1,9 @@
 /**
- * Reads as moving dots. A dot has the colour of its source, and moves from where the answer was to the application that
- * asked. The reads of one second are spread over the next.
+ * Animates reads as moving dots. A dot has the colour of its source, and moves from the place of the value to the
+ * application that read it. The reads of one second are spread over the next.
  *
- * Samples tell how many answers came from other members, but not from which. So a dot begins at any other member, chosen
- * by the shares of the keys. Over many dots that is right.
+ * A sample counts the answers from other members, but does not record from which. Such a dot starts at a random other
+ * member, weighted by its share of the keys, which is correct on average.
  */
 import { colour, prefersDark, prefersStill } from './format.js'
 
@@ -89,7 +89,7 @@ function pointOn(source, done, circle, store, origin) {
   }
   const begin = source === 'load' ? origin : store
   const eased = done * done * (3 - 2 * done)
-  // Ways between members are bent, so that none leads through the database.
+  // Paths between members are curved, so that none crosses the database.
   const bend = source === 'load' || source === 'local' ? 0 : 0.7 * Math.sin(Math.PI * done) * 0.35
   const dx = circle[0] - begin[0]
 const dy = circle[1] - begin[1]

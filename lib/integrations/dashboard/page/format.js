@@ -29,8 +29,13 @@ export const shareText = share => `${(share < 0.03 ? small : whole).format(share
 export const timeText = at => time.format(at)
 export const keyText = key => (typeof key === 'string' ? key : JSON.stringify(key))
 
+function byteUnitOf(bytes) {
+  if (bytes < MB) return [KB, 'KB']
+  return bytes < GB ? [MB, 'MB'] : [GB, 'GB']
+}
+
 export function bytesText(bytes) {
-  const [unit, name] = bytes < MB ? [KB, 'KB'] : bytes < GB ? [MB, 'MB'] : [GB, 'GB']
+  const [unit, name] = byteUnitOf(bytes)
   return `${(bytes < 10 * unit ? small : whole).format(bytes / unit)} ${name}`
 }
 
@@ -50,7 +55,7 @@ export function element(name, className, ...children) {
   return made
 }
 
-/** Changes a text only if it differs, so that screen readers and selections are left in peace. */
+/** Changes a text only if it differs, so that screen readers and text selections are not disturbed. */
 export function setText(node, text) {
   if (node.textContent !== text) node.textContent = text
 }

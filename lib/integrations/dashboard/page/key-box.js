@@ -5,7 +5,7 @@ const form = byId('key-form')
 const cacheChoice = byId('key-cache')
 const keyInput = byId('key-key')
 const report = byId('key-report')
-/** The cache that was last asked for a key, and its answer. */
+/** The cache for which an example key was last requested, and that key. */
 let example = { cache: undefined, key: '' }
 
 form.addEventListener('submit', event => {
@@ -30,7 +30,7 @@ export function showCaches(sample) {
   if (caches.includes(chosen)) cacheChoice.value = chosen
 }
 
-/** Puts a key of the chosen cache into the field, unless somebody has typed one. So people see how the keys look. */
+/** Fills the field with an example key of the chosen cache, unless the user has typed one. */
 export async function showExample({ members }) {
   const cache = cacheChoice.value
   if (cache === '' || cache === example.cache || members.every(({ records }) => records === 0)) return
@@ -38,7 +38,7 @@ export async function showExample({ members }) {
   example = { cache, key: before }
   const response = await fetch(`explain?${new URLSearchParams({ cache })}`).catch(() => undefined)
   const { example: key } = response?.ok ? await response.json() : {}
-  // Without an answer, the next sample asks again.
+  // If the request has failed, the next sample retries it.
   if (key === undefined) example.cache = undefined
   if (!key || cache !== cacheChoice.value || keyInput.value !== before) return
   example.key = keyText(key)

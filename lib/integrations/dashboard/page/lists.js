@@ -1,5 +1,5 @@
 /** The parts of the dashboard that are words and numbers: sources, members, caches, events, hot keys. */
-import { isHeard, sortOut } from './crowd.js'
+import { isResponsive, sortOut } from './crowd.js'
 import { bytesText, byId, countText, durationText, element, keyText, percentText, rateText, setText, shareText, timeText } from './format.js'
 
 const EVENTS_MAX = 60
@@ -32,8 +32,7 @@ for (const [source, meaning] of Object.entries(SOURCES)) {
 export function showMetrics({ mesh, members, total, perSecond }) {
   // A process that only shows this dashboard, or only reads, has no share.
   const sharing = members.filter(({ weight }) => weight > 0).length
-  const processes = sharing === 0 ? 'No process has' : sharing === 1 ? 'One process has' : `${sharing} processes share`
-  setText(byId('title'), `${processes} the cache “${mesh}”`)
+  setText(byId('title'), `${sharersText(sharing)} the cache “${mesh}”`)
   const { originCallsSaved, originCalls, originCallsFailed } = total
   setText(byId('saved'), countText(originCallsSaved))
   const calls = originCalls === 1 ? 'once' : `${countText(originCalls)} times`
@@ -44,6 +43,11 @@ export function showMetrics({ mesh, members, total, perSecond }) {
   recentReads = [...recentReads, perSecond.reads].slice(-RECENT_SAMPLES)
   setText(byId('in-process'), inProcessText(recentReads))
   for (const [source, cell] of rates) setText(cell, rateText(perSecond.reads[source]))
+}
+
+function sharersText(count) {
+  if (count === 0) return 'No process has'
+  return count === 1 ? 'One process has' : `${count} processes share`
 }
 
 /** Rounds down, so that 100 % means every read. */
@@ -73,7 +77,7 @@ export class MemberList {
       const { row, ...texts } = this.#rows.get(line.id)
       for (const [part, node] of Object.entries(texts)) setText(node, line[part])
       texts.verdict.className = line.verdict === 'yes' ? 'good' : 'doubt'
-      // A few members keep their places. Among many, those that differ come first.
+      // In a small mesh, rows keep their positions. In a large one, they are reordered so that outliers come first.
       if (!row.isConnected || (groups.length > 0 && list.children[place] !== row))
         list.insertBefore(row, groups.length > 0 ? (list.children[place] ?? null) : null)
     }
@@ -90,18 +94,20 @@ const files = element('p', 'quiet')
 
 function memberLine({ member, why }) {
   const { ok, reasons } = member.safeToStop
-  const answer = isHeard(member) ? (ok ? 'yes' : 'not now') : 'does not answer'
+  const safety = ok ? 'yes' : 'not now'
+  const answer = isResponsive(member) ? safety : 'does not answer'
   const holds = holdsText([member]) + refillText(member)
+  const summary = why === undefined ? holds : `${holds}. ${why}`
   return {
     id: member.id,
     name: member.isSelf ? `${member.name} (this one)` : member.name,
     verdict: member.status === 'leaving' ? 'is leaving' : answer,
-    details: ok ? (why === undefined ? holds : `${holds}. ${why}`) : reasons.join(' '),
+    details: ok ? summary : reasons.join(' '),
     files: filesText(member)
   }
 }
 
-/** Each of these members may stop. That says nothing about all of them at once. */
+/** Any one of these members is safe to stop. That does not mean that all of them can stop at once. */
 function hostLine({ host, members }) {
   const name = members.length === 1 ? members[0].name : `${host}: any one of ${members.length}`
   return { id: `host ${host}`, name, verdict: 'yes', details: holdsText(members), files: '' }
@@ -116,7 +122,7 @@ function refillText({ refilling }) {
   return refilling > 0 ? `, ${countText(refilling)} near copies to fetch` : ''
 }
 
-/** Nothing without the option `persist`. Files always lag a little, so only seconds are told. */
+/** Empty without the option `persist`. Files always lag a little, so the lag is shown in whole seconds. */
 function filesText({ diskBytes, diskLagMs }) {
   if (!diskBytes) return ''
   const lag = diskLagMs < 1_000 ? 'less than 1' : countText(diskLagMs / 1_000)

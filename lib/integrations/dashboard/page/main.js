@@ -45,18 +45,21 @@ function connect() {
   on('line', addEvent)
   on('actions', actions => showActions(actions, text => addEvent({ at: Date.now(), kind: 'failure', text })))
   events.addEventListener('open', () => {
-    tellConnection('live')
-    // A connection begins with the latest events.
+    showConnection('live')
+    // The server replays its latest events on each new connection.
     byId('events').replaceChildren()
   })
   events.addEventListener('error', () => {
-    tellConnection('not connected')
-    // After a refusal, a browser does not try again by itself.
+    showConnection('not connected')
+    // After an error status, `EventSource` does not reconnect by itself.
     if (events.readyState === EventSource.CLOSED) setTimeout(connect, RETRY_MS)
   })
 }
 
-/** Somebody has opened the address with the access token again. It may be a new one, and must not stay in sight. */
+/**
+ * Exchanges an access token in the URL's fragment for the cookie, because it may be a new one. Then it removes the
+ * token from the address bar.
+ */
 async function takeToken() {
   const token = location.hash.slice(1)
   if (token === '') return
@@ -67,7 +70,7 @@ async function takeToken() {
   }
 }
 
-function tellConnection(state) {
+function showConnection(state) {
   setText(byId('connection'), state)
   byId('connection').classList.toggle('live', state === 'live')
 }

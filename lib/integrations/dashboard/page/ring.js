@@ -178,7 +178,7 @@ const sin = Math.sin(middle)
 
     const state = stateOf(facts, joinedAt, departedAt)
     shapes.group.setAttribute('class', `member ${state}`)
-    const anchor = cos > 0.25 ? 'start' : cos < -0.25 ? 'end' : 'middle'
+    const anchor = anchorOf(cos)
     const textX = x + (radius + 18) * cos
 const textY = y + (radius + 28) * sin
     const letters = Math.floor((anchor === 'middle' ? x : x - Math.abs(textX - x)) / LETTER)
@@ -214,6 +214,11 @@ function slotsOf(members, isNarrow) {
   })
 }
 
+function anchorOf(cos) {
+  if (cos > 0.25) return 'start'
+  return cos < -0.25 ? 'end' : 'middle'
+}
+
 function stateOf({ status, isSilent }, joinedAt, departedAt) {
   if (departedAt !== undefined) return 'departed'
   if (status !== 'alive') return status
@@ -238,7 +243,7 @@ function noteOf({ share, arriving, refilling, isSelf, weight }, state, letters) 
   return long.length <= letters ? long : brief
 }
 
-/** Keeps the end, which tells members apart: the number of a machine or the last word of a pod, and the process id. */
+/** Shortens a name from the left. Its end identifies the member: the suffix of a machine or pod, and the process id. */
 function fitted(name, letters) {
   const kept = Math.max(letters - 1, name.length - name.lastIndexOf('['))
   return name.length <= kept + 1 ? name : `…${name.slice(-kept)}`
