@@ -1,10 +1,10 @@
 /**
- * `cachemesh/postgres`: PostgreSQL tells the mesh which rows have changed, also by other programs.
+ * `cachemesh/postgres`: invalidates cached values when their rows change in PostgreSQL, whichever program changes them.
  *
  *   await followPostgres(mesh, { connect: () => new pg.Client(url), tables: { products } })
  *
- * Triggers note each change in a small table. `npx cachemesh postgres products` prints their SQL. One member of the mesh
- * reads the notes, and drops the values of these rows in all members.
+ * Triggers record each change in a small table. `npx cachemesh postgres products` prints their SQL. One member of the
+ * mesh polls that table, and invalidates the values of the changed rows in all members.
  */
 import { inspect } from 'node:util'
 import { type Duration, type Mesh, MeshError } from '../index.ts'
@@ -39,10 +39,10 @@ export interface PostgresOptions {
   readonly name?: string | undefined
 }
 
-/** The processes that do not read hear once a second how far the reader is. */
+/** The lowest `maxLag`. Processes other than the reader learn of its progress only once a second. */
 const MAX_LAG_MS_MIN = 10_000
 
-/** It outlasts the takeover from a reader that hangs. */
+/** Long enough for another process to take over from a reader that hangs. */
 const CAUGHT_UP_TIMEOUT = '10s'
 /** The longest delay of a timer in Node. */
 const TIMEOUT_MS_MAX = 2 ** 31 - 1
@@ -129,9 +129,14 @@ function durationMsOf(duration: Duration): number {
   return typeof duration === 'number' ? duration : (msOf(duration) ?? Number.NaN)
 }
 
+function describe(given: unknown): string {
+  if (typeof given === 'string') return `'${given}'`
+  return given === null ? 'null' : typeof given
+}
+
 function wrong(expected: string, given: unknown): MeshError {
   return new MeshError(
     'ERR_MESH_OPTION',
-    `Expected ${expected} in followPostgres, got ${typeof given === 'string' ? `'${given}'` : given === null ? 'null' : typeof given}. Write followPostgres(mesh, { connect: () => new pg.Client(url), tables: { products } }).`
+    `Expected ${expected} in followPostgres, got ${describe(given)}. Write followPostgres(mesh, { connect: () => new pg.Client(url), tables: { products } }).`
   )
 }

@@ -4,10 +4,11 @@
  *   caller   ── commits ── adds a random id to a set ── polls for the key of that id ─────────────────── finds it
  *   reader   ───────────────────────── takes the ids ── takes a snapshot ── invalidates ── writes their keys
  *
- * The reader can know an id only after the commit, so its snapshot includes the commit. This needs no clock, and no
- * connection of the caller. A lost request or confirmation only delays the caller, which asks again.
+ * The reader sees an id only after the commit, so its next snapshot includes the commit. This needs no clock, and the
+ * caller needs no database connection. A lost request or confirmation only delays the caller, which retries.
  *
- * The requests travel through a cache and not a topic, because clients (`listen: false`) do not hear each other's topics.
+ * The requests travel through a cache and not a topic, because clients (`listen: false`) do not receive each other's
+ * messages.
  */
 import { randomUUID } from 'node:crypto'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -18,8 +19,8 @@ const WAITERS_MAX = 65_536
 const REQUESTS_AT_ONCE = 1_000
 /** A caller polls often at first, and less often the longer it waits. */
 const POLL_MS = { first: 4, growth: 1.1, max: 100 }
-/** A reader may die with the requests that it has taken. */
-const ASK_AGAIN_MS = 1_000
+/** The interval at which a request is resent, because a reader may crash after it has taken the request. */
+const RESEND_MS = 1_000
 const CONFIRMATION_TTL = '10s'
 
 interface Waiter {
@@ -31,7 +32,7 @@ export class CatchUp {
   readonly #cache: Cache<boolean>
   readonly #requestsKey: string
   readonly #waiters = new Set<Waiter>()
-  #isAsking = false
+  #isRequesting = false
 
   /** `key` is the same in all processes that share a reader. */
   constructor(cache: Cache<boolean>, key: string) {
@@ -48,7 +49,7 @@ export class CatchUp {
     })
     const timer = setTimeout(() => waiter.resolve(false), timeoutMs)
     this.#waiters.add(waiter)
-    if (!this.#isAsking) void this.#askForAll()
+    if (!this.#isRequesting) void this.#requestForAll()
     try {
       return await result
     } finally {
@@ -69,28 +70,28 @@ export class CatchUp {
   }
 
   /** Callers that arrive during a request share the next one: the reader may have taken its snapshot before they committed. */
-  async #askForAll(): Promise<void> {
-    this.#isAsking = true
+  async #requestForAll(): Promise<void> {
+    this.#isRequesting = true
     while (this.#waiters.size > 0) {
       const batch = [...this.#waiters]
       try {
-        const isConfirmed = await this.#ask(() => batch.some(waiter => this.#waiters.has(waiter)))
+        const isConfirmed = await this.#request(() => batch.some(waiter => this.#waiters.has(waiter)))
         for (const { resolve } of batch) resolve(isConfirmed)
       } catch (error) {
         for (const { reject } of batch) reject(error)
       }
       for (const waiter of batch) this.#waiters.delete(waiter)
     }
-    this.#isAsking = false
+    this.#isRequesting = false
   }
 
   /** Returns true when the reader has confirmed, and false when nobody waits any more. */
-  async #ask(isAwaited: () => boolean): Promise<boolean> {
+  async #request(isAwaited: () => boolean): Promise<boolean> {
     const id = randomUUID()
-    let askedMs = Number.NEGATIVE_INFINITY
+    let sentMs = Number.NEGATIVE_INFINITY
     for (let pollMs = POLL_MS.first; isAwaited(); pollMs = Math.min(pollMs * POLL_MS.growth, POLL_MS.max)) {
-      if (performance.now() - askedMs >= ASK_AGAIN_MS) {
-        askedMs = performance.now()
+      if (performance.now() - sentMs >= RESEND_MS) {
+        sentMs = performance.now()
         await this.#cache.apply(this.#requestsKey, 'SADD', id).catch(unlessTransient)
       }
       await sleep(pollMs, undefined, { ref: false })

@@ -1,9 +1,9 @@
 /**
- * Reads the changes that the triggers have noted.
+ * Reads the changes that the triggers have recorded.
  *
- * A transaction gets its number when it begins to write, and others may commit before it. So "all after the last one that
- * was read" would skip the changes of long transactions. A place is therefore a snapshot of PostgreSQL, which knows the
- * transactions that were open:
+ * A transaction gets its id at its first write, and later transactions may commit before it. Reading "everything after
+ * the last id" would therefore skip the changes of long transactions. Instead, the reader's position (a `Place`) is a
+ * PostgreSQL snapshot, which lists the transactions that were open:
  *
  *   reader   snapshot A: 7 is open          snapshot B: all that B sees and A did not see
  *   7        ── writes ───────────────── commits ─┐
@@ -18,16 +18,18 @@
 import { EQ, GE, GT, LT, parameter } from './catalog.ts'
 import type { Connection } from './connection.ts'
 
-/** Changes that one query returns. It bounds the memory of the reader, and the calls that it makes at once. */
+/** Maximum number of changes per query. It bounds the reader's memory and its concurrent invalidations. */
 const PAGE = 1_000
 /**
  * The most waiting changes of one table that are invalidated one by one, which takes a few seconds. A lower limit would
  * clear the caches of a busy table whenever a new reader replays the last 10 to 20 s.
  */
 export const CHANGES_MAX = 20_000
-/** Changes that are removed every ten seconds. */
+/** Maximum number of old changes that one cleanup deletes. A cleanup runs every ten seconds. */
 const REMOVED_MAX = 100_000
-/** Changes stay for so many seconds. Several meshes may read them, and none knows of the others. */
+/**
+ * Retention of changes, in seconds. They are not deleted when read, because several meshes may read them independently.
+ */
 const KEPT_S = 600
 
 export interface Place {
@@ -115,8 +117,9 @@ const READ = `SELECT pg_catalog.json_build_object(${AT}, 'changes', (
 ))::pg_catalog.text AS answer`
 
 /**
- * It walks the index from table to table, and so also finds tables that nobody follows any more. Changes from the future
- * have come with a dump of another server. The order makes PostgreSQL use the index.
+ * Deletes old changes. It walks the index from table to table, and so also finds tables that are no longer followed. It
+ * also deletes changes with future transaction ids, which come from a dump of another server. `ORDER BY` makes
+ * PostgreSQL use the index.
  */
 const REMOVE = `WITH RECURSIVE sources (name) AS (
   SELECT pg_catalog.min(source) FROM cachemesh.changes
@@ -141,8 +144,8 @@ export async function placeNow(connection: Connection): Promise<Place> {
 /**
  * Gives all changes of these tables since a place to `handler`, and returns the place after them.
  *
- * Undefined: changes since that place may have been deleted. The place is too old, or the database was set back to a
- * backup.
+ * Returns undefined if changes since that place may have been deleted: the place is too old, or the database was
+ * restored from a backup.
  */
 export async function readChanges(
   connection: Connection,

@@ -1,10 +1,10 @@
 /**
- * One way to ask PostgreSQL for the clients `pg`, `postgres` and PGlite. The caller makes the client, so cachemesh needs
- * none of these packages. The types list only what is used, and compile without them.
+ * One query interface over the clients `pg`, `postgres` and PGlite. The application creates the client, so cachemesh
+ * depends on none of these packages. The types list only what is used, and compile without them.
  */
 import { MeshError } from '../../index.ts'
 
-/** A query that takes longer has lost its connection. A firewall may drop the packets silently. */
+/** After this timeout the connection counts as lost, because a firewall may drop its packets silently. */
 const QUERY_MS_MAX = 5_000
 
 type Rows = readonly object[]

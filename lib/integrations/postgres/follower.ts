@@ -1,18 +1,19 @@
 /**
- * One member of the mesh reads the changes. All members share a record in a cache of the mesh: who reads, and how far.
+ * Follows the changes of a database for the whole mesh. One member, the *reader*, polls for them. A shared record in a
+ * cache holds the id of the reader and its position (its *place*).
  *
  *   reader    ── reads ── drops ── saves its place ── dies
  *   others    ── see the record move ─────────────── see it stall ──────── read on from the place
  *
- * This is no lock, and needs none. Two readers drop some values twice, which does no harm. Then one of them finds that the
- * other one has moved the record, and stops. On both sides of a split, somebody reads.
+ * No lock is needed. Two concurrent readers invalidate some values twice, which is harmless. One of them then finds
+ * that the other has updated the record, and stops. During a split, each side has its own reader.
  *
- * The place is a value of the mesh, like those that it stands for. It is lost only with them, and then the caches are
- * cleared. Each new connection goes back by some seconds. The disk of a member, or the new server after a failover, may
- * lack the latest changes.
+ * The place is stored in the mesh, like the values that it covers. If it is lost, the caches are cleared. Each new
+ * connection replays some seconds of changes, because the disk of a member, or the new server after a failover, may
+ * lack the latest ones.
  *
- * A migration may drop or disable the triggers. So the reader looks at them each time it saves, and places are valid only
- * with the triggers that they were read with.
+ * A migration may drop or disable the triggers. The reader therefore checks them at each save, and a place is valid
+ * only with the triggers that it was read with.
  */
 import { createHash } from 'node:crypto'
 import { setTimeout } from 'node:timers/promises'
@@ -35,22 +36,22 @@ import { type Trigger, triggersOf } from './triggers.ts'
 
 /** The name of the cache with the record. */
 const SHARED = 'cachemesh/postgres'
-/** The reader asks so often for changes. */
+/** The reader's polling interval. */
 const READ_EVERY_MS = 25
-/** After slow work it pauses longer, but each pause adds to the lag. */
+/** After a slow poll the reader pauses longer. The pause is capped, because it adds to the lag. */
 const READ_PAUSE_MS_MAX = 250
-/** The reader saves its place so often, and the others look at it. */
+/** The interval at which the reader saves its place, and at which the other members check it. */
 const SAVE_EVERY_MS = 1_000
-/** If the place has not moved for so long, the others try to read too. */
+/** If the reader has not saved for this long, the other members try to take over. */
 const SILENT_MS = 5_000
-/** The distance of two saved places in seconds. A new connection goes on from the last but one. */
+/** The interval between two saved places, in seconds. A new connection resumes from the second newest. */
 const PLACE_EVERY_S = 10
-/** The start waits so long for the changes that nobody has read. */
+/** Maximum time that `start` waits for missed changes to be invalidated. */
 const CATCH_UP_MS_MAX = 5_000
 const RETRY_MS = { first: 100, max: 10_000 }
 /** From this lag on, there is a warning. */
 const WARN_MS = 10_000
-/** The warning comes when so many checks in a row, a second apart, have found that lag. */
+/** Number of consecutive checks, a second apart, that must find that lag before the warning is logged. */
 const LATE_CHECKS = 2
 
 /** The record that all members share. */
@@ -59,7 +60,7 @@ interface Shared {
   readonly reader: string
   /** It grows each time the reader saves. */
   readonly round: number
-  /** For how long the reader had not read all changes. */
+  /** The reader's lag at the time of the save. */
   readonly lagMs: number
   /** By the wall clock of the reader. Only a process that starts needs it. */
   readonly savedAtMs: number
@@ -92,10 +93,10 @@ export class Follower {
   readonly #stopped = new AbortController()
   readonly #catchUp: CatchUp
   #running: Promise<void> | undefined
-  /** The round in which this member has last seen the record, and since when. */
+  /** The latest round of the record that this member has seen, and when it first saw it. */
   #round = 0
   #roundMs = performance.now()
-  /** All changes until then are dropped. */
+  /** All changes up to this time have been invalidated. */
   #upToDateMs = performance.now()
   /** The latest failure since then, for the warning. */
   #failure: unknown
@@ -111,7 +112,7 @@ export class Follower {
     this.#catchUp = new CatchUp(mesh.cache(SHARED), this.#key)
   }
 
-  /** For how long the mesh may not have heard of changes, in milliseconds. */
+  /** The age of the oldest change that may not have been invalidated yet. */
   get lagMs(): number {
     return performance.now() - this.#upToDateMs
   }
@@ -126,7 +127,9 @@ export class Follower {
     )
   }
 
-  /** Connects once to find mistakes. A database that does not answer is none, because it may come back. */
+  /**
+   * Connects once to detect configuration errors. An unreachable database is not such an error, because it may recover.
+   */
   async start(): Promise<void> {
     const database = await this.#open().catch(error => {
       if (isMistake(error)) throw error
@@ -134,15 +137,15 @@ export class Follower {
     database?.connection.close()
     // A mesh that does not serve has no old rows to answer with.
     const isServing = this.#mesh.health().ready.ok && this.#mesh.members.some(({ weight }) => weight > 0)
-    const shared = isServing ? await this.#recall() : undefined
+    const shared = isServing ? await this.#restoreProgress() : undefined
     const { name, tables } = this.#options
     const forget = this.#mesh.trackOrigin(`${name}: ${[...tables.keys()].join(', ')}`, () => this.lagMs)
     this.#running = Promise.all([this.#run(), this.#keepMaxLag(), this.#watchLag()]).then(forget)
-    const isRead = shared !== undefined && this.#isHere(shared.reader) && this.lagMs < SILENT_MS
+    const isRead = shared !== undefined && this.#isActiveMember(shared.reader) && this.lagMs < SILENT_MS
     if (isServing && !isRead) await this.#dropMissed(database !== undefined, shared !== undefined)
   }
 
-  /** Nobody has read for a while. The caches may have come back from files, with rows that have changed since. */
+  /** Catches up after a time without a reader. The caches may have been restored from files, with outdated rows. */
   async #dropMissed(isConnected: boolean, isLagKnown: boolean): Promise<void> {
     const { maxLagMs } = this.#options
     const isTooLate = (): boolean => Number.isFinite(maxLagMs) && (!isLagKnown || this.lagMs >= maxLagMs / 2)
@@ -150,9 +153,12 @@ export class Follower {
     if (isTooLate()) await this.#clear().catch(error => this.#failed(error))
   }
 
-  /** The lag goes on from the last save of any reader. */
-  async #recall(): Promise<Shared | undefined> {
-    const shared = await this.#shared.get(this.#key).catch(error => void this.#failed(error))
+  /** Reads the shared record, and initializes the lag from the last save of any reader. */
+  async #restoreProgress(): Promise<Shared | undefined> {
+    const shared = await this.#shared.get(this.#key).catch(error => {
+      this.#failed(error)
+      return undefined
+    })
     if (shared === undefined) return undefined
     this.#seen(shared.round)
     this.#upToDate(performance.now() - Math.max(0, Date.now() - shared.savedAtMs) - shared.lagMs)
@@ -164,35 +170,37 @@ export class Follower {
     await this.#running
   }
 
-  get #isOver(): boolean {
+  get #isStopped(): boolean {
     return this.#stopped.signal.aborted || this.#mesh.state === 'leaving' || this.#mesh.state === 'left'
   }
 
   async #run(): Promise<void> {
     let retryMs = RETRY_MS.first
-    while (!this.#isOver) {
+    while (!this.#isStopped) {
       try {
         if (!(await this.#isReadByOther())) await this.#read()
         retryMs = RETRY_MS.first
         await this.#pause(SAVE_EVERY_MS)
       } catch (error) {
-        if (this.#isOver) return
+        if (this.#isStopped) return
         this.#failed(error)
-        // The processes must not come all at once to a database that has just started.
+        // The jitter keeps all processes from reconnecting at once to a database that has just started.
         await this.#pause(retryMs * (0.5 + Math.random()))
         retryMs = Math.min(retryMs * 2, RETRY_MS.max)
       }
     }
   }
 
-  /** Clears the caches once for the whole mesh, again and again while nobody can read. */
+  /**
+   * Enforces `maxLag`: while the lag is high, it clears the caches periodically, once per period for the whole mesh.
+   */
   async #keepMaxLag(): Promise<void> {
     const { maxLagMs } = this.#options
     const cleared = this.#mesh.cache<boolean>(SHARED)
     const clear = () => this.#clear().then(() => true)
-    while (!this.#isOver && maxLagMs < Number.POSITIVE_INFINITY) {
+    while (!this.#isStopped && maxLagMs < Number.POSITIVE_INFINITY) {
       await this.#pause(maxLagMs / 4)
-      if (this.#isOver || this.lagMs < maxLagMs / 2) continue
+      if (this.#isStopped || this.lagMs < maxLagMs / 2) continue
       await cleared.getOrSet(`${this.#key} cleared`, clear, { ttl: maxLagMs / 4 }).catch(error => this.#failed(error))
     }
   }
@@ -200,7 +208,7 @@ export class Follower {
   /** Warns once each time the lag stays high. A process that wakes from a pause first gets a moment to catch up. */
   async #watchLag(): Promise<void> {
     let lateChecks = 0
-    while (!this.#isOver) {
+    while (!this.#isStopped) {
       lateChecks = this.lagMs < WARN_MS ? 0 : lateChecks + 1
       if (lateChecks === LATE_CHECKS) this.#warnOfLag()
       await this.#pause(SAVE_EVERY_MS)
@@ -215,10 +223,10 @@ export class Follower {
       this.#seen(shared.round)
       this.#upToDate(nowMs - shared.lagMs)
     }
-    return nowMs - this.#roundMs < SILENT_MS && this.#isHere(shared.reader)
+    return nowMs - this.#roundMs < SILENT_MS && this.#isActiveMember(shared.reader)
   }
 
-  #isHere(member: string): boolean {
+  #isActiveMember(member: string): boolean {
     return this.#mesh.members.some(({ id, status }) => id === member && status !== 'leaving')
   }
 
@@ -228,7 +236,7 @@ export class Follower {
     try {
       const shared = await this.#shared.get(this.#key)
       this.#round = shared?.round ?? 0
-      // The first save is due at once, so that the others need not try too.
+      // Make the first save due at once, so that the other members see this reader and do not take over too.
       this.#roundMs = Number.NEGATIVE_INFINITY
       let places: readonly Place[] = shared?.digest === database.digest ? shared.places : []
       let place = places[1] ?? places[0]
@@ -237,11 +245,11 @@ export class Follower {
         onBulk: source => this.#clearTable(source, database),
         onChanges: async changes => {
           await this.#drop(changes, database)
-          // Thousands of changes take a while. The others must not take this member for dead.
+          // Thousands of changes take a while. Keep saving, so that the other members do not take over.
           if (this.#isSaveDue) await this.#save(places, database)
         }
       }
-      while (!this.#isOver) {
+      while (!this.#isStopped) {
         const requests = await this.#catchUp.takeRequests()
         const beganMs = performance.now()
         const next = place && (await readChanges(database.connection, place, sources, handler))
@@ -263,14 +271,14 @@ export class Follower {
   async #open(): Promise<Database> {
     const connection = await Connection.open(this.#options.connect)
     try {
-      return await this.#lookAt(connection)
+      return await this.#inspect(connection)
     } catch (error) {
       connection.close()
       throw error
     }
   }
 
-  async #lookAt(connection: Connection): Promise<Database> {
+  async #inspect(connection: Connection): Promise<Database> {
     const { tables } = this.#options
     const triggers = await triggersOf(connection, [...tables.keys()])
     for (const [i, [table, targets]] of [...tables].entries()) {
@@ -279,7 +287,10 @@ export class Follower {
     return { connection, triggers, digest: triggers.map(({ digest }) => digest).join() }
   }
 
-  /** Nobody knows which changes are missing. A load that has begun before is not stored. */
+  /**
+   * Starts from the current place. The missed changes are unknown, so the caches are cleared. The clear also keeps
+   * loads in flight from being stored.
+   */
   async #beginAnew({ connection }: Database): Promise<Place> {
     const place = await placeNow(connection)
     await this.#clear()
@@ -311,9 +322,9 @@ export class Follower {
     return performance.now() - this.#roundMs >= SAVE_EVERY_MS
   }
 
-  /** Returns false if another member has saved since this one has looked, or if the triggers have changed. */
+  /** Returns false if another member has saved since this one last read the record, or if the triggers have changed. */
   async #save(places: readonly Place[], { connection, digest }: Database): Promise<boolean> {
-    if ((await this.#lookAt(connection)).digest !== digest) return false
+    if ((await this.#inspect(connection)).digest !== digest) return false
     const shared = await this.#shared.get(this.#key)
     if (shared !== undefined && shared.round !== this.#round) return false
     this.#seen(this.#round + 1)
@@ -357,7 +368,7 @@ export class Follower {
     )
   }
 
-  /** A pause does not keep the process alive, and `stop` stops it. */
+  /** A pause does not keep the process alive, and `stop` interrupts it. */
   async #pause(ms: number): Promise<void> {
     const { signal } = this.#stopped
     await setTimeout(ms, undefined, { ref: false, signal }).catch(() => signal.aborted)
@@ -372,7 +383,9 @@ async function withoutOld(places: readonly [Place, ...Place[]], connection: Conn
   return places.slice(0, old + 1)
 }
 
-/** The functions of a new release may return other keys. */
+/**
+ * Identifies a target. It includes the source of its functions, because those of a new release may return other keys.
+ */
 function describe({ cache, keys, tags }: Target): string[] {
   return [cache.name, String(keys), String(tags)]
 }

@@ -1,9 +1,8 @@
 /**
- * The SQL that makes PostgreSQL note changes for the mesh. `npx cachemesh postgres` prints it.
+ * The SQL for the triggers that record changes for the mesh. `npx cachemesh postgres` prints it.
  *
  * Triggers write each change into a small table, in the transaction that makes the change. They do not use NOTIFY,
- * because it makes transactions commit one after the other: eight writers then got a fifth of their throughput. The
- * mesh asks for new changes instead.
+ * because it serializes commits: with it, eight writers got a fifth of their throughput. The mesh polls instead.
  *
  * A trigger must never make a write fail. So it finds the columns of the primary key by name at run time. If a column
  * was dropped, or the row cannot become JSON, the key is null, and the reader clears the whole cache.

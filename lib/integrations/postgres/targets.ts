@@ -1,4 +1,4 @@
-/** Turns changes of rows into dropped values of the followed caches. */
+/** Maps changed rows to keys and tags, and invalidates those in the followed caches. */
 import { isMeshError, type Key, type Mesh, MeshError } from '../../index.ts'
 import type { Change, Row } from './changes.ts'
 import { reasonOf } from './connection.ts'
@@ -48,15 +48,15 @@ export async function clearAll(targets: readonly Target[]): Promise<void> {
   await Promise.all([...caches].map(cache => cache.clear()))
 }
 
-/** `invalidateTag` takes no more. */
+/** The maximum that `invalidateTag` accepts. */
 const TAGS_AT_ONCE = 64
-/** The mesh refuses too many calls at once, and would do so in each attempt. */
+/** Limits concurrent invalidations. The mesh rejects too many calls at once, and each retry would fail the same way. */
 const KEYS_AT_ONCE = 500
 const NUMBERS = ['smallint', 'integer', 'real', 'double precision']
 
 /**
- * Drops all values of a cache that depend on the changed rows. Each of these calls waits for the backups. A `waitForBackups` would
- * add nothing, and would fail for as long as a backup is out of memory.
+ * Invalidates all values of a cache that depend on the changed rows. Each call already waits for the backups. A
+ * `waitForBackups` would add nothing, and would fail for as long as a backup is out of memory.
  */
 export async function dropChanged(
   mesh: Mesh,
@@ -69,7 +69,8 @@ export async function dropChanged(
     if (changes.some(isWholeTable)) await cache.clear()
     else await dropRows(target, changes, trigger)
   } catch (error) {
-    // The mesh may do it in the next attempt. Wrong keys would fail again and again.
+    // A failure of the mesh is rethrown, and retried. Invalid keys would fail each retry, so they clear the cache
+    // instead.
     if (isMeshError(error) && error.code !== 'ERR_MESH_KEY' && error.code !== 'ERR_MESH_OPTION') throw error
     mesh.warn(
       'CACHEMESH_POSTGRES_KEYS',

@@ -4,9 +4,9 @@ import { EQ, GT, NE, parameter } from './catalog.ts'
 import type { Connection } from './connection.ts'
 import { NOTE_CHANGE } from './setup-sql.ts'
 
-/** How the trigger of a table notes changes. */
+/** The configuration of a table's trigger. */
 export interface Trigger {
-  /** The name of the table in the notes. It stays when the table is renamed. */
+  /** The name of the table in `cachemesh.changes`. It stays the same when the table is renamed. */
   readonly source: string
   readonly hasRows: boolean
   /** The types of the columns of the primary key. A domain counts as its base type, as it does for clients. */
@@ -59,8 +59,8 @@ LEFT JOIN pg_catalog.pg_proc ON pg_proc.oid ${EQ} of_rows.tgfoid
   AND of_capture.oid IS NOT NULL AND of_truncate.oid IS NOT NULL`
 
 /**
- * The removal of nothing needs the same rights as that of old changes. Each connection begins with it, so it must not
- * wait long for a lock: PostgreSQL would go on waiting after the client has disconnected.
+ * Checks the privileges with a DELETE that matches no row. Each connection begins with it, so it must not wait long for
+ * a lock: PostgreSQL would keep waiting after the client has disconnected.
  */
 const TRY_RIGHTS = `DO $$ BEGIN SET LOCAL lock_timeout = '2s'; DELETE FROM cachemesh.changes WHERE source ${EQ} ''; END $$`
 
