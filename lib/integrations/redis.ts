@@ -73,7 +73,7 @@ export async function serveRedis(mesh: Mesh, options: RedisServerOptions): Promi
   return { address: server.address, close, [Symbol.asyncDispose]: close }
 }
 
-/** Hashes have equal lengths, so the time of the comparison tells nothing of the password. */
+/** Compares hashes, which have equal lengths, so that the comparison takes constant time. */
 function checkOf(password: string): (given: Uint8Array) => boolean {
   const hashOf = (text: string | Uint8Array): Buffer => createHash('sha256').update(text).digest()
   const expected = hashOf(password)

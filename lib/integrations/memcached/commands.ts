@@ -1,8 +1,8 @@
 /**
  * The commands of Memcached.
  *
- * Its values have flags, by which clients know a type. A value with flags 0 is bytes, as a Redis client stores it. Any
- * other is an object with its flags.
+ * A Memcached value has flags, which clients use to record its type. A value with flags 0 is stored as plain bytes,
+ * like that of a Redis client. Any other is stored as an object with its flags.
  */
 import { type Entry, isMeshError, type Version } from '../../index.ts'
 import { bytesOf, isStructure, keyOf, valuesOf } from '../redis/keys.ts'
@@ -16,13 +16,13 @@ interface Item {
   readonly flags: number
   readonly data: Buffer
 }
-/** The words of a request. They have one character for each byte, and so has the reply. */
+/** The words of a request. Like the reply, they are Latin-1 strings, with one character for each byte. */
 export type Line = readonly string[]
 
 interface Command {
   /** `store` and `change` have one key, and a value follows the line of `store`. `plain` has no key. */
   readonly kind: 'read' | 'readAndTouch' | 'store' | 'change' | 'plain'
-  /** The number of words behind the name. */
+  /** The minimum and maximum number of words after the name. */
   readonly least: number
   readonly most: number
   run(cache: Database, line: Line, data: Buffer): Promise<string>
@@ -35,7 +35,7 @@ export const WRONG_FORMAT = 'CLIENT_ERROR bad command line format'
 const NOT_A_NUMBER = 'CLIENT_ERROR cannot increment or decrement non-numeric value'
 export const TOO_LARGE = 'SERVER_ERROR object too large for cache'
 const KEYS_MAX = 2 ** 16
-/** A longer time is one since 1970. */
+/** Memcached treats a larger expiry as a Unix timestamp. */
 const RELATIVE_SECONDS_MAX = 30 * 86_400
 
 export const COMMANDS: ReadonlyMap<string, Command> = new Map(
@@ -59,12 +59,12 @@ export const COMMANDS: ReadonlyMap<string, Command> = new Map(
 )
 
 /**
- * Only commands with one name run together, and their keys change in any order. Many clients send `noreply` by default,
- * and their `delete lock` must follow the `set` before it.
+ * Only consecutive commands with the same name run concurrently, and those may be applied in any order. Others must
+ * wait: many clients send `noreply` by default, and their `delete lock` must follow the `set` before it.
  */
 export function useOf([name = '', ...words]: Line, data?: Buffer): Use | undefined {
   const { kind } = COMMANDS.get(name) as Command
-  // The reply of `gat` may be large, and a write is not repeated if its reply does not fit in memory.
+  // `gat` runs alone. Its reply may be large, and as a write it cannot be rerun if the reply does not fit in memory.
   if (kind === 'plain' || kind === 'readAndTouch') return undefined
   const keys = (kind === 'read' ? words : words.slice(0, 1)).map(word => hashOf(bytesIn(word)))
   return { keys, isWrite: kind !== 'read', group: name, bytes: data?.length ?? 0 }
@@ -85,7 +85,9 @@ async function read(cache: Database, [, ...names]: Line): Promise<string> {
   return `${names.map((name, i) => textOf(name, { value: values[i] })).join('')}END`
 }
 
-/** Only `getMany` can refuse values that are too large together, and only `getEntry` tells a version. */
+/**
+ * Only `getEntry` returns a version, but only `getMany` limits the total size. Several keys are therefore read twice.
+ */
 async function readWithTokens(cache: Database, [, ...names]: Line): Promise<string> {
   if (names.length > 1) await valuesOf(cache, names.map(bytesIn))
   const textFor = async (name: string) => textOf(name, await cache.getEntry(keyIn(name)))
@@ -117,7 +119,7 @@ async function write(cache: Database, line: Line, data: Buffer): Promise<string>
   return isSame && (await cache.compareAndSet(key, entry.version, value, options)) !== false ? 'STORED' : 'EXISTS'
 }
 
-/** `incr` and `decr`. Sums have 64 bits, and there is nothing below 0. */
+/** `incr` and `decr`. As in Memcached, `incr` wraps at 64 bits, and `decr` stops at 0. */
 async function count(cache: Database, [name, word, given]: Line): Promise<string> {
   const by = numberIn(given)
   if (by === undefined) return 'CLIENT_ERROR invalid numeric delta argument'
@@ -161,7 +163,7 @@ async function touch(cache: Database, [, word, time = '']: Line): Promise<string
   return (await existed) ? 'TOUCHED' : 'NOT_FOUND'
 }
 
-/** `gat` and `gats`. A new time may change the token, so the read comes last, unless that time is over. */
+/** `gat` and `gats`. A touch may change the CAS token, so the read comes last, unless the new expiry is in the past. */
 async function readAndTouch(cache: Database, [name, time = '', ...names]: Line): Promise<string> {
   if (!TIME.test(time)) return WRONG_TIME
   const get = () => (name === 'gats' ? readWithTokens : read)(cache, ['get', ...names])
@@ -207,14 +209,14 @@ function itemOf(value: unknown): Item {
   return { flags: 0, data: Buffer.from(bytesOf(value)) }
 }
 
-/** When a value expires. 0 means never, and a negative time is over. */
+/** Converts an exptime to a timestamp in milliseconds. 0 means never, and a negative time has already expired. */
 function endOf(time = '0'): number {
   const seconds = Number(time)
   if (seconds === 0) return Number.POSITIVE_INFINITY
   return seconds > RELATIVE_SECONDS_MAX ? seconds * 1_000 : Date.now() + seconds * 1_000
 }
 
-/** Clients expect a number, and a version is one in base 36. */
+/** Clients expect a decimal CAS token, and a version is a number in base 36. */
 function tokenOf(version: Version): string {
   return String(Number.parseInt(version, 36))
 }

@@ -1,4 +1,4 @@
-/** The talk with one client in the text protocol of Memcached: a line, and a value behind it if the line is a write. */
+/** Parses and runs one client's requests in the Memcached text protocol: a line, followed by a value for a write. */
 
 import type { Database } from '../redis/session.ts'
 import type { Conversation, Output } from '../server/connection.ts'
@@ -10,7 +10,7 @@ const NOTHING = Buffer.alloc(0)
 const KEY_LENGTH_MAX = 250
 const LINE_BYTES_MAX = 1024 ** 2
 const VALUE_BYTES_MAX = 14 * 1024 ** 2
-/** These commands are refused, and a value follows them. Each has the length of its value in this word. */
+/** Unsupported commands that are followed by a value, which must be skipped. Each maps to the index of its length. */
 const LENGTH_PLACES: ReadonlyMap<string, number> = new Map(Object.entries({ append: 4, prepend: 4, ms: 2 }))
 
 class LineTooLong extends Error {}
@@ -26,14 +26,14 @@ interface Request {
   data: Buffer
 }
 
-/** A reply has one character for each byte. It is empty if the client wants none. */
+/** A reply is a Latin-1 string. It is empty for a request with `noreply`. */
 export class MemcachedConversation implements Conversation<Request, string> {
   readonly hasQuietCommands = true
   isOver = false
   isDisconnected = false
   readonly #cache: Database
   readonly #input = new Input()
-  /** Its line is read, and its value is not here yet. */
+  /** A request whose line has been read, but whose value has not fully arrived. */
   #begun: Request | undefined
 
   constructor(cache: Database) {
@@ -108,13 +108,13 @@ export class MemcachedConversation implements Conversation<Request, string> {
 function isLast(text: string, [name = '']: Line): boolean {
   // A request of the binary protocol begins with this byte. Its value may have lines that look like commands.
   if (name === 'quit' || text.startsWith('\x80')) return true
-  // A web page can make a browser talk to this machine. The body of its request may have commands.
+  // Blocks cross-protocol attacks: a web page can make a browser send an HTTP request whose body contains commands.
   return !COMMANDS.has(name) && text.includes('HTTP/')
 }
 
 function requestOf(words: Line): Request {
   const { least = 0, kind } = COMMANDS.get(words[0] ?? '') ?? {}
-  // A key may have this name too.
+  // 'noreply' may also be the name of a key.
   const isQuiet = words.at(-1) === 'noreply' && words.length > least + 1 && kind !== 'read' && kind !== 'readAndTouch'
   const line = isQuiet ? words.slice(0, -1) : words
   const { blockBytes = 0, refusal } = checked(line)

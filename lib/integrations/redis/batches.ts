@@ -1,9 +1,10 @@
 /**
- * `MULTI`: the commands until `EXEC` run group by group. Commands of other clients may run in between, because the keys belong
- * to several members.
+ * `MULTI`, `EXEC` and `WATCH`. The queued commands (a *batch*) run group by group. The keys belong to several members,
+ * so a batch is not isolated: commands of other clients may run in between.
  *
- * A group has adjacent commands with one name, and runs at once, like `MSET`. Libraries send their "set many" in this way. The
- * next group waits for all of it, so that `LPUSH queue job` follows `HSET job`.
+ * A group is a run of adjacent commands with the same name. They run concurrently, like an `MSET`, because libraries
+ * send their "set many" this way. The next group waits for the whole group, so that `LPUSH queue job` follows
+ * `HSET job`.
  */
 
 import { runAll } from '../server/pipeline.ts'
@@ -23,7 +24,7 @@ import {
 import { transactOn, usesOnly } from './scripts/evaluate.ts'
 import { type Answer, type Request, type Session, type Watched, wordOf } from './session.ts'
 
-/** Such a command stays in the group if it has the key of the command before it. */
+/** An expiry command stays in the current group if it has the same key as the command before it. */
 const EXPIRES = /^P?EXPIRE(AT)?$/
 
 export function begin(session: Session): Reply {
@@ -93,7 +94,7 @@ function endOf(session: Session, command: string) {
   return { batch, isBatchBroken, watched }
 }
 
-/** The next batch does nothing if the key changes before it. Such a batch takes effect in one step, so it has one key. */
+/** `WATCH`. The next batch is aborted if the key changes first. Such a batch is atomic, so it is limited to one key. */
 export async function watch(session: Session, [, ...names]: Request): Promise<Reply> {
   if (session.batch !== undefined) throw new Refusal('ERR WATCH inside MULTI is not allowed')
   const name = session.watched?.name ?? (names[0] as Buffer)

@@ -12,6 +12,11 @@ const HELLO_FIRST =
   'NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time'
 /** Libraries try these subcommands of `CLIENT` on each connection. Redis 7.0 refuses them too. */
 const IN_HANDSHAKES: ReadonlySet<string> = new Set(['SETINFO', 'MAINT_NOTIFICATIONS'])
+/** The number of words in each option of `HELLO`, including its name. */
+const HELLO_OPTION_WORDS: ReadonlyMap<string, number> = new Map([
+  ['AUTH', 3],
+  ['SETNAME', 2]
+])
 
 export function ping(session: Session, [, text, ...more]: Request): Reply {
   if (more.length > 0) throw new Refusal("ERR wrong number of arguments for 'ping' command")
@@ -47,7 +52,7 @@ export function hello(session: Session, [, version, ...options]: Request): Reply
   let name: Buffer | undefined
   for (let i = 0; i < options.length; ) {
     const word = wordOf(options[i])
-    const size = word === 'AUTH' ? 3 : word === 'SETNAME' ? 2 : Number.POSITIVE_INFINITY
+    const size = HELLO_OPTION_WORDS.get(word) ?? Number.POSITIVE_INFINITY
     if (i + size > options.length) throw new Refusal(`ERR Syntax error in HELLO option '${options[i]}'`)
     if (word === 'AUTH') logIn(session, options[i + 1], options[i + 2] as Buffer)
     else name = checkedName(options[i + 1] as Buffer)
@@ -64,7 +69,7 @@ function checkedName(name: Buffer): Buffer | undefined {
   if (name.some(byte => byte < 0x21 || byte > 0x7e)) {
     throw new Refusal('ERR Client names cannot contain spaces, newlines or special characters.')
   }
-  // An argument would keep all bytes that came with it.
+  // Copy the name. An argument is a view, and would keep the whole received chunk in memory.
   return name.length === 0 ? undefined : Buffer.from(name)
 }
 
@@ -137,7 +142,7 @@ export async function wait({ cache, databases, unconfirmed }: Session, [, count,
   if (wanted <= 0) return 0
   const { acked } = await cache.waitForBackups(ms > 0 ? { timeout: ms } : {}).catch((error: unknown) => {
     if (!isMeshError(error, 'ERR_MESH_BACKUPS')) throw error
-    // `waitForBackups` reports a crashed primary only once, and each client may have written to it.
+    // `waitForBackups` reports a crashed primary only once, but any client may have written to it, so all are marked.
     if (error.outcome === 'unknown') for (const client of databases.clients) client.unconfirmed.add(cache)
     return error as BackupsError
   })

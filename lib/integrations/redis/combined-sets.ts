@@ -23,16 +23,16 @@ type Join = (a: number, b: number) => number
 type Combine = (sets: readonly Scores[], join: Join) => Scores
 
 const JOINS: ReadonlyMap<string, Join> = new Map([
-  // The sum of two infinite scores may be no number.
+  // Infinity plus -Infinity is NaN, which becomes 0.
   ['SUM', (a, b) => a + b || 0],
   ['MIN', Math.min],
   ['MAX', Math.max]
 ])
-/** The members of all sets in one command, and their bytes. Two sets of any size fit. */
+/** Limits on the total members and bytes that one command reads. Two sets of any allowed size fit. */
 const MEMBERS_MAX = 2 ** 17
 const BYTES_MAX = 2 * VALUES_BYTES_MAX
 const TOO_LARGE = `ERR these sets have more than ${MEMBERS_MAX} members or ${BYTES_MAX} bytes together. Name fewer keys.`
-/** A call in a transaction takes so many arguments. Scores and members alternate, so the number is even. */
+/** Maximum number of arguments per call in a transaction. It must be even, because scores and members alternate. */
 const ARGUMENTS_MAX = 10_000
 
 export const intersect: Combine = ([first, ...others], join) => {
@@ -86,7 +86,10 @@ export function combineScores(combine: Combine, ...allowed: readonly string[]) {
   return async (session: Session, [command, ...given]: Request): Promise<Reply> => {
     const { scores, withScores } = await combined(session, command, given, combine, [...allowed, 'WITHSCORES'])
     // Strings in Latin-1 have the order of their bytes.
-    const ranked = [...scores].sort(([a, low], [b, high]) => (low === high ? (a < b ? -1 : 1) : low - high))
+    const ranked = [...scores].sort(([a, low], [b, high]) => {
+      if (low !== high) return low - high
+      return a < b ? -1 : 1
+    })
     if (!withScores) return ranked.map(([member]) => bytesOf(member))
     return new Pairs(ranked.map(([member, score]) => [bytesOf(member), new Score(textOf(score))]))
   }
@@ -124,7 +127,7 @@ async function combined(
   allowed: readonly string[]
 ) {
   const tooFew = `ERR at least 1 input key is needed for '${wordOf(command).toLowerCase()}' command`
-  // Another refusal is for a count that is no number.
+  // A count that is not an integer gets the usual error, and not `tooFew`.
   integerOf(count)
   const { names, options } = keysBehind(count, given, tooFew)
   const sets = await readAll(session, names, scoresIn)

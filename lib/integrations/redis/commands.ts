@@ -40,7 +40,7 @@ type KeyPlaces = readonly [first: number, last: number, step: number]
 export interface Command {
   /** The arguments, as the page shows them. */
   readonly syntax: string
-  /** The number of words with the name of the command. A negative one is the least number. */
+  /** The number of words, including the name of the command. As in Redis, -N means at least N. */
   readonly arity: number
   readonly run: Run
   readonly keys?: KeyPlaces
@@ -70,9 +70,9 @@ const writes = (syntax: string, arity: number, run: Run, keys = ONE_KEY): Comman
   ...reads(syntax, arity, run, keys),
   isWrite: true
 })
-/** A command that blocks, or that computes for long after it has read. Several would compute in one turn. */
+/** A command that must run alone, because it blocks or computes for long. Several would compute in the same turn. */
 const alone = (command: Command): Command => ({ ...command, isAlone: true })
-/** A command about no single key. It waits for all before it. */
+/** A command without fixed key positions. It waits for all earlier commands of its client. */
 const plain = (syntax: string, arity: number, run: Run): Command => ({ syntax, arity, run })
 
 export const COMMANDS: ReadonlyMap<string, Command> = new Map(
@@ -315,7 +315,7 @@ export function bytesOfRequest(request: Request): number {
 
 const SHORT_NAMES = new Map([...COMMANDS.keys()].map(name => [codeOf(Buffer.from(name)), name]))
 
-/** The same as `wordOf`. Frequent commands have short names, and need no new string. */
+/** The same as `wordOf`, but allocates no string for short names, which the frequent commands have. */
 export function commandNameOf(word: Buffer): string {
   const code = codeOf(word)
   return (code === undefined ? undefined : SHORT_NAMES.get(code)) ?? wordOf(word)

@@ -1,9 +1,9 @@
-/** `LCS`: the longest string whose bytes are in two values in the same order, perhaps with gaps. */
+/** `LCS`: the longest common subsequence of two values. */
 import { bytesOf, isStructure, valuesOf } from './keys.ts'
 import { Refusal, type Reply, Unsupported } from './replies.ts'
 import { integerOf, optionsIn, type Request, type Session } from './session.ts'
 
-/** Each byte of one value is compared with each of the other one. More of them would block the process. */
+/** Limits the product of both lengths. The algorithm is quadratic, and blocks the event loop. */
 const PAIRS_MAX = 2 ** 22
 
 interface Match {
@@ -54,7 +54,8 @@ function matchesOf(a: Buffer, b: Buffer): Match[] {
   while (i > 0 && j > 0) {
     let length = 0
     while (i > length && j > length && a[i - length - 1] === b[j - length - 1]) length++
-    ;[i, j] = [i - length, j - length]
+    i -= length
+    j -= length
     if (length > 0) matches.push({ from: [i, j], length })
     else if (lengthAt(i - 1, j) > lengthAt(i, j - 1)) i--
     else j--

@@ -1,4 +1,4 @@
-/** The talk with one client in the protocol of Redis: its bytes become requests, and replies become bytes. */
+/** The Redis protocol for one connection: parses bytes into requests, runs them, and encodes the replies. */
 import type { Socket } from 'node:net'
 import type { Backlog } from '../server/backlog.ts'
 import { Connection, type Conversation, type Output, PIECE_BYTES } from '../server/connection.ts'
@@ -10,8 +10,8 @@ import { LargeMessage, limited, memoryOf, type Reply, refusalOf, Written, wireOf
 import { type RequestLimits, RequestReader } from './requests.ts'
 import type { Answer, Databases, Request, Session } from './session.ts'
 
-/** A request with more would hold up the process, and so would its reply. */
-const KNOWN: RequestLimits = { argumentsMax: 2 ** 16, bytesMax: 15 * 1024 ** 2, beyond: 'invalid' }
+/** The limits for an authenticated client. A larger request, or its reply, would block the event loop. */
+const AUTHENTICATED: RequestLimits = { argumentsMax: 2 ** 16, bytesMax: 15 * 1024 ** 2, beyond: 'invalid' }
 /** The client has not given the password yet. */
 const UNAUTHENTICATED: RequestLimits = { argumentsMax: 10, bytesMax: 16 * 1024, beyond: 'unauthenticated' }
 
@@ -47,7 +47,7 @@ class RedisConversation implements Conversation<Request, Reply> {
   constructor(session: Session, admit: () => void) {
     this.#session = session
     this.#admit = admit
-    this.#requests = new RequestReader(session.isAuthenticated ? KNOWN : UNAUTHENTICATED)
+    this.#requests = new RequestReader(session.isAuthenticated ? AUTHENTICATED : UNAUTHENTICATED)
   }
 
   get isOver(): boolean {
@@ -84,11 +84,11 @@ class RedisConversation implements Conversation<Request, Reply> {
   }
 
   run(request: Request): Answer {
-    // In a batch, a wrong read keeps the writes from running.
+    // Reads of a disconnected client are skipped, except in a batch, where an invalid read must still abort the writes.
     if (this.isDisconnected && this.#session.batch === undefined && isRead(request)) return null
     const answer = this.#session.execute(request)
     if (this.#requests.limits === UNAUTHENTICATED && this.#session.isAuthenticated) {
-      this.#requests.limits = KNOWN
+      this.#requests.limits = AUTHENTICATED
       this.#admit()
     }
     return answer

@@ -1,6 +1,6 @@
 /**
- * Commands that write one key by the values of others. They read first and write then, so another client may change a
- * value in between.
+ * Commands that compute one key from the values of others. They read first and then write, so they are not atomic:
+ * another client may change a value in between.
  */
 import type { CommandName } from '../../index.ts'
 import { databaseOf } from './clients.ts'

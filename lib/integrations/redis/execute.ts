@@ -6,11 +6,11 @@ import { loggable, Refusal, type Reply, refusalOf, Status, severalKeys, Unsuppor
 import { OBJECT_BYTES } from './requests.ts'
 import { type Answer, type Databases, hasSubscribed, type Request, type Session } from './session.ts'
 
-/** They run before a client has given the password. */
+/** The commands that are allowed before authentication. */
 const BEFORE_PASSWORD: ReadonlySet<string> = new Set(['AUTH', 'HELLO', 'QUIT'])
-/** They run at once, also in a batch. */
+/** The commands that are not queued after `MULTI`. */
 const AT_ONCE: ReadonlySet<string> = new Set(['MULTI', 'EXEC', 'DISCARD', 'WATCH', 'QUIT'])
-/** Only they are possible for a client that has subscribed. Otherwise it could not tell replies from messages. */
+/** The only commands that a RESP 2 subscriber may send, because it cannot distinguish other replies from messages. */
 const LISTENING: ReadonlySet<string> = new Set([
   'SUBSCRIBE',
   'PSUBSCRIBE',
@@ -23,7 +23,7 @@ const LISTENING: ReadonlySet<string> = new Set([
 ])
 /** Commands that change a key by another one. */
 const CHANGES_SEVERAL = /^(MSETNX|SMOVE|LMOVE|RPOPLPUSH)$/
-/** The blocking commands that are missing. */
+/** The blocking commands that are not supported. */
 const WAITS = /^B(LMPOP|LMOVE|RPOPLPUSH|ZMPOP)$/
 const CONSUMER_GROUPS = /^X(GROUP|READGROUP|ACK|PENDING|CLAIM|AUTOCLAIM)$/
 const ONLY_LISTENING = 'only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context'
@@ -91,7 +91,7 @@ export class ClientSession implements Session {
   }
 
   #checked(name: string, request: Request): Command {
-    // A web page can make a browser talk to this machine. The words of HTTP close the connection.
+    // Blocks cross-protocol attacks: a web page can make a browser send an HTTP request to this port.
     if (name === 'POST' || name === 'HOST:') this.isLeaving = true
     try {
       const command = commandOf(name, request)
@@ -107,9 +107,12 @@ export class ClientSession implements Session {
     }
   }
 
-  /** The arguments are copied, because each of them would keep all bytes that came with it. */
+  /** The arguments are copied, because each is a view that would keep the whole received chunk in memory. */
   #queue(batch: Request[], request: Request): Reply {
-    if (batch.length === 0) [this.#batchBytes, this.#batchObjects] = [0, 0]
+    if (batch.length === 0) {
+      this.#batchBytes = 0
+      this.#batchObjects = 0
+    }
     this.#batchBytes += bytesOfRequest(request)
     if (this.#batchBytes > BATCH_BYTES_MAX) {
       this.isBatchBroken = true

@@ -1,6 +1,6 @@
 /**
- * `GEOADD`, `GEOSEARCH` and their relatives. A place is a member of a sorted set. Its score holds both coordinates, with
- * 26 bits of each in turn.
+ * `GEOADD`, `GEOSEARCH` and their relatives. A place is a member of a sorted set. Its score is a geohash, which
+ * interleaves 26 bits of each coordinate.
  */
 import { store } from './combined-sets.ts'
 import { keyOf } from './keys.ts'
@@ -20,7 +20,7 @@ import { change } from './strings.ts'
 type Point = readonly [longitude: number, latitude: number]
 
 const LONGITUDE_MAX = 180
-/** The map of the world ends here. */
+/** The limit of the Web Mercator projection, as in Redis. */
 const LATITUDE_MAX = 85.05112878
 const CELLS = 2 ** 26
 const EARTH_RADIUS_M = 6372797.560856
@@ -105,7 +105,7 @@ export async function listPoints(session: Session, request: Request): Promise<Re
   return (await pointsOf(session, request)).map(point => (point === undefined ? NO_LIST : shown(point)))
 }
 
-/** `GEOHASH` has letters for 55 bits, of which the last three are always 0. Its map of the world reaches the poles. */
+/** `GEOHASH` encodes 55 bits, of which the last three are always 0. Unlike a score, it covers latitudes up to ±90. */
 export async function listHashes(session: Session, request: Request): Promise<Reply> {
   return (await pointsOf(session, request)).map(point => {
     if (point === undefined) return null
@@ -196,7 +196,8 @@ async function placesIn({ cache }: Session, name: Buffer, options: Options): Pro
 }
 
 function centreOf(places: readonly Pick<Found, 'member' | 'point'>[], options: Options): Point {
-  const [point, [name] = []] = [options.get('FROMLONLAT'), options.get('FROMMEMBER')]
+  const point = options.get('FROMLONLAT')
+  const name = options.get('FROMMEMBER')?.[0]
   if ((point === undefined) === (name === undefined))
     throw new Refusal('ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for geosearch')
   if (point !== undefined) return pointFrom(point)

@@ -1,8 +1,9 @@
 /**
  * Patterns of `KEYS` and `SCAN`: `*`, `?`, `[a-z]`, `[^a]` and `\*`.
  *
- * A pattern is no regular expression, because one with many stars would block the process for minutes. All ways to match
- * are followed at once, with one bit for each place of the pattern. So each byte of a string is looked at once:
+ * A pattern is not translated to a regular expression, because one with many stars would backtrack for minutes.
+ * Instead, the matcher simulates an NFA, with one bit for each position (*place*) of the pattern, and reads each byte
+ * of a string once:
  *
  *   a*b?   "a" ─▶ place 1, which stays because of the star ─▶ "b" ─▶ also place 2 ─▶ "c" ─▶ also place 3: a match
  */
@@ -14,13 +15,17 @@ type Place = (byte: number) => boolean
 /** A longer pattern, or a longer name of a channel, would take too long to compare with many others. */
 const NAME_BYTES_MAX = 1_024
 const TOO_LONG = `a pattern or channel may have ${NAME_BYTES_MAX} bytes`
-/** Steps for one string, which take about 50 ms. */
+/** Maximum number of steps to match one string, which take about 50 ms. */
 const STEPS_MAX = 2 ** 25
 const WORD_BITS = 32
 
-const [STAR, QUESTION, OPEN, CLOSE, BACKSLASH, CARET, DASH] = [...Buffer.from('*?[]\\^-')] as [
-  ...[number, number, number, number, number, number, number]
-]
+const STAR = '*'.charCodeAt(0)
+const QUESTION = '?'.charCodeAt(0)
+const OPEN = '['.charCodeAt(0)
+const CLOSE = ']'.charCodeAt(0)
+const BACKSLASH = '\\'.charCodeAt(0)
+const CARET = '^'.charCodeAt(0)
+const DASH = '-'.charCodeAt(0)
 
 /** Returns a function that tells whether a string matches. */
 export function matcherOf(pattern: Uint8Array): (text: Uint8Array) => boolean {
@@ -33,7 +38,7 @@ export function matcherOf(pattern: Uint8Array): (text: Uint8Array) => boolean {
   const allowing = new Uint32Array(256 * words)
   for (const [place, allows] of places.entries())
     for (let byte = 0; byte < 256; byte++) if (allows(byte)) setBit(allowing, byte * words * WORD_BITS + place)
-  // The function must not keep `places`, which may take a thousand times the bytes of the pattern.
+  // The closure must not capture `places`, which may take a thousand times the memory of the pattern.
   const end = places.length
   return text => {
     if (text.length * words > STEPS_MAX) throw new Unsupported('ERR the pattern is too long for a name of this length')
@@ -80,14 +85,15 @@ function partsOf(pattern: Uint8Array): { readonly places: readonly Place[]; read
       places.push(allows)
       at = end
     } else {
-      const wanted = byte === BACKSLASH && at + 1 < pattern.length ? pattern[++at] : byte
+      if (byte === BACKSLASH && at + 1 < pattern.length) at++
+      const wanted = pattern[at]
       places.push(given => given === wanted)
     }
   }
   return { places, stars }
 }
 
-/** Reads the set behind an opening bracket. A missing bracket at the end counts as there. */
+/** Parses the character class after an opening bracket. The end of the pattern also closes it. */
 function setAt(pattern: Uint8Array, from: number): { allows: Place; end: number } {
   const isExcluded = pattern[from] === CARET
   const bytes = new Set<number>()
@@ -98,7 +104,8 @@ function setAt(pattern: Uint8Array, from: number): { allows: Place; end: number 
     const first = pattern[isEscaped ? at + 1 : at] as number
     const last = isRange ? (pattern[at + 2] as number) : first
     for (let byte = Math.min(first, last); byte <= Math.max(first, last); byte++) bytes.add(byte)
-    at += isRange ? 3 : isEscaped ? 2 : 1
+    if (isRange) at += 3
+    else at += isEscaped ? 2 : 1
   }
   return { allows: byte => bytes.has(byte) !== isExcluded, end: at }
 }

@@ -1,5 +1,5 @@
 /**
- * Keys and values of clients as those of the cache, and back.
+ * Converts between the keys and values of Redis clients and those of the cache.
  *
  * A key in UTF-8 is a string, so that Node finds it by the same name. Any other key is a list of two strings. Values of
  * clients are bytes. A client reads a string or a number of Node as text, and everything else as JSON.
@@ -14,12 +14,12 @@ export function keyOf(name: Buffer): StoredKey {
   return name.length > 0 && isUtf8(name) ? name.toString() : ['bytes', name.toString('latin1')]
 }
 
-/** The values of one request together, which are in memory at the same time. */
+/** Maximum total size of the values that one request reads, because they are all in memory at the same time. */
 export const VALUES_BYTES_MAX = 15 * 1024 ** 2
 
 export async function valuesOf(cache: Database, names: readonly Buffer[]): Promise<unknown[]> {
   const read = (maxBytes: number) => cache.getMany(names.map(keyOf), { maxBytes }).catch(unlessTooLarge)
-  // A single value arrives whole with any limit.
+  // A single value is returned whole regardless of the limit, so only reads of several keys go through `largeReads`.
   const values = await (names.length > 1 ? largeReads.run(read, VALUES_BYTES_MAX) : read(VALUES_BYTES_MAX))
   if (values === undefined) throw tooLarge()
   return values

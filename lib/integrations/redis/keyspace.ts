@@ -7,7 +7,7 @@ import { keyOf, nameOf } from './keys.ts'
 import { bytesIn, OK, Refusal, type Reply, refusalOf, Unsupported } from './replies.ts'
 import { integerOf, optionsIn, type Request, type Session, SYNTAX_ERROR, wordOf } from './session.ts'
 
-/** The keys in a reply to `KEYS`. */
+/** Maximum number of keys in a reply to `KEYS`. */
 const NAMES_MAX = 2 ** 16
 const TYPE = Buffer.from('TYPE')
 

@@ -1,8 +1,9 @@
 /**
- * Limits the memory for reads of several keys, at all servers together. Hundreds of clients may each ask for megabytes.
+ * Limits the memory for multi-key reads, across all servers of the process. Hundreds of clients may each request
+ * megabytes.
  *
- * The size of a read is known only when its values arrive. So each read gets a share of the memory. A read that
- * needs more waits in a line, and begins again.
+ * The size of a read is known only when its values arrive, so each read first runs with a share of the memory. A read
+ * that exceeds its share is queued, and retried with the full limit.
  */
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { Unsupported } from './replies.ts'
@@ -10,11 +11,11 @@ import { Unsupported } from './replies.ts'
 /** A new read may take these bytes, divided by the number of running reads. */
 const SHARED_BYTES = 128 * 1024 ** 2
 const SHARE_BYTES_MIN = 1024 ** 2
-/** So many reads of the line run at a time. */
+/** Maximum number of concurrent retries with the full limit. */
 const PLACES = 4
 const WAIT_MS_MAX = 5_000
 
-/** Undefined if the values have more bytes. */
+/** Resolves to undefined if the values exceed `bytesMax`. */
 type Read<T> = (bytesMax: number) => Promise<T | undefined>
 
 class LargeReads {
@@ -24,7 +25,8 @@ class LargeReads {
   readonly #line = new Set<() => void>()
 
   async run<T>(read: Read<T>, bytesMax: number): Promise<T | undefined> {
-    const shareBytes = Math.max(SHARE_BYTES_MIN, Math.floor(SHARED_BYTES / ++this.#running))
+    this.#running++
+    const shareBytes = Math.max(SHARE_BYTES_MIN, Math.floor(SHARED_BYTES / this.#running))
     try {
       const values = await read(Math.min(shareBytes, bytesMax))
       if (values !== undefined || shareBytes >= bytesMax) return values
@@ -33,7 +35,7 @@ class LargeReads {
     }
     if (this.#freePlaces > 0) this.#freePlaces--
     else await this.#untilPlace()
-    // Values of this process would otherwise follow each other in one turn.
+    // Free the slot in the next turn. Reads of local values would otherwise run back to back and block the event loop.
     return read(bytesMax).finally(() => void nextTurn().then(() => this.#passPlace()))
   }
 

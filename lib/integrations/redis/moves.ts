@@ -3,7 +3,8 @@
  *
  *   take it from the source ─▶ give it to the target ─▶ refused? give it back
  *
- * In this order, no two clients get the same thing. It is lost if this process crashes or is cut off between the steps.
+ * This order ensures that no two clients get the same item. The item is lost if this process crashes or is cut off
+ * between the steps.
  */
 import { type Entry, isMeshError, type Version } from '../../index.ts'
 import { unlessWritten } from '../shared/unless-written.ts'
@@ -15,7 +16,7 @@ const RENAME_TRIES_MAX = 32
 
 export async function rename({ cache }: Session, request: Request): Promise<Reply> {
   const [source, target] = request.slice(1) as [Buffer, Buffer]
-  // The source keeps its value while the primary of the target does not answer.
+  // Probe the primary of the target first, so that the source keeps its value if that primary does not answer.
   await cache.apply(keyOf(target), 'PTTL').catch(error => {
     // The old value of the target may be unknown (requests.md Q8), and is not needed.
     if (!isMeshError(error, 'ERR_MESH_UNAVAILABLE')) throw error
@@ -24,7 +25,7 @@ export async function rename({ cache }: Session, request: Request): Promise<Repl
     if (source.equals(target)) break
     if (!(await deleteIfSame(cache, keyOf(source), version))) continue
     await cache.set(keyOf(target), value, { expiresAt }).catch(async error => {
-      // If the outcome is unknown, two names are better than none.
+      // Restore the source. If the outcome is unknown, a value under both names is better than a lost one.
       if (!isMeshError(error, 'ERR_MESH_BACKUPS')) await cache.compareAndSet(keyOf(source), null, value, { expiresAt })
       throw error
     })
@@ -49,7 +50,7 @@ export async function renameIfFree({ cache }: Session, request: Request): Promis
   return 1
 }
 
-/** The present entry of a key, for each try to rename it. After the last try, it throws. */
+/** Yields the current entry of a key for each attempt to rename it, and throws when the attempts are used up. */
 async function* triesWith(cache: Database, key: StoredKey): AsyncIterable<Entry<unknown>> {
   for (let tries = 0; tries < RENAME_TRIES_MAX; tries++) {
     const entry = await cache.getEntry(key)
@@ -68,12 +69,13 @@ export async function moveItem({ cache }: Session, request: Request, command: st
   const [source, target, ...ends] = request.slice(1) as [Buffer, Buffer, ...Buffer[]]
   const [from, to] = command === 'RPOPLPUSH' ? ['RIGHT', 'LEFT'] : ends.map(wordOf)
   if (![from, to].every(end => end === 'LEFT' || end === 'RIGHT')) throw new Refusal(SYNTAX_ERROR)
-  const [pop, push] = [from === 'LEFT' ? 'LPOP' : 'RPOP', to === 'LEFT' ? 'LPUSH' : 'RPUSH'] as const
+  const pop = from === 'LEFT' ? 'LPOP' : 'RPOP'
+  const push = to === 'LEFT' ? 'LPUSH' : 'RPUSH'
   if (source.equals(target))
     return cache.transaction(keyOf(source), run => {
       const item = run('LINDEX', from === 'LEFT' ? 0 : -1)
       if (item === null) return null
-      // An empty list would lose its time.
+      // Push before the pop, because a list that becomes empty would lose its TTL.
       run(push, item)
       return run(pop) as Buffer
     })
@@ -105,7 +107,7 @@ async function orUndo(adding: Promise<unknown>, undo: () => Promise<unknown>): P
   }
 }
 
-/** Refuses values of another type before a part is taken. */
+/** Returns false if the source is empty. Throws if either key has the wrong type, before anything is removed. */
 async function mayMove(cache: Database, source: Buffer, target: Buffer, count: 'LLEN' | 'SCARD'): Promise<boolean> {
   if ((await cache.apply(keyOf(source), count)) === 0) return false
   await cache.apply(keyOf(target), count)

@@ -1,15 +1,17 @@
 /**
- * Replies as a client reads them. RESP 3 has types of its own for null, maps and others, and RESP 2 sends them as lists
- * and strings.
+ * The types of replies, and their encoding. RESP 3 has types of its own for null, maps and others, and RESP 2 sends
+ * them as lists and strings.
  *
  * A reply is built as a string with one character for each byte. Node writes such a string as it is, so that a reply
  * needs no buffer of its own.
  */
 import { isMeshError } from '../../index.ts'
 
-/** An error may quote an argument. One with millions of line ends would hold up the process for seconds. */
+/**
+ * Errors are truncated to this length. They may quote an argument, and replacing millions of line ends takes seconds.
+ */
 const LINE_LENGTH_MAX = 8_192
-/** A shorter string has too few pieces to be worth a copy. */
+/** A shorter string has too few pieces to be worth flattening. */
 const FLAT_LENGTH_MIN = 32
 
 /** A short string without a length, like `OK`. */
@@ -41,7 +43,7 @@ export class Pairs {
   }
 }
 
-/** Messages that come without a question, or that confirm a subscription. */
+/** Out-of-band data: Pub/Sub messages, and the confirmations of subscriptions. */
 export class Push {
   readonly messages: readonly (readonly Reply[])[]
 
@@ -63,18 +65,18 @@ export class LargeMessage extends Push {
   }
 }
 
-/** A reply that has to wait, as one flat string. Its objects would take many times as much memory. */
+/** A reply that is encoded early, because it has to wait. Its objects would take many times as much memory. */
 export class Written {
   readonly wire: string
 
   constructor(reply: Reply, protocol: Protocol) {
     const wire = wireOf(reply, protocol)
-    // A joined string keeps all its pieces.
+    // V8 keeps all pieces of a concatenated string. The round trip through a buffer flattens it.
     this.wire = wire.length < FLAT_LENGTH_MIN ? wire : Buffer.from(wire, 'latin1').toString('latin1')
   }
 }
 
-/** An error in the words of Redis. Libraries look at the first word. */
+/** An error reply, worded as in Redis. Libraries use its first word as the error code. */
 export class Refusal extends Error {}
 
 /**
@@ -90,7 +92,9 @@ export class Unsupported extends Refusal {
   }
 }
 
-/** A word of a client for the log. Anything that does not look like the name of a command may be data. */
+/**
+ * Makes a client's word safe to log. Anything that does not look like a command name may be user data, and is hidden.
+ */
 export function loggable(word: string): string {
   return /^[A-Z][A-Z._-]{0,31}$/.test(word) ? word : '(unreadable)'
 }
@@ -157,11 +161,11 @@ function flat(lists: Iterable<readonly Reply[]>): Reply[] {
   return parts
 }
 
-/** A longer reply would hold up the process. It is refused before it is written. */
+/** A longer reply would block the event loop, so it is replaced by an error before it is encoded. */
 const REPLY_BYTES_MAX = 15 * 1024 ** 2
-/** The length of a part and its line ends. */
+/** Estimated wire overhead of one part: its length prefix and line ends. */
 const FRAME_BYTES = 16
-/** The objects of a part that waits to be written. */
+/** Estimated heap overhead of one part that is not encoded yet. */
 const PART_BYTES = 200
 
 /** The same reply, or the refusal of one that is too long. `before` are the bytes of others in the same list. */
@@ -186,9 +190,10 @@ function sizeOf(reply: Reply, partBytes: number): number {
   if (reply instanceof Status || reply instanceof Score) return reply.text.length + partBytes
   if (reply instanceof Written) return reply.wire.length
   if (reply instanceof Refusal) return reply.message.length + partBytes
-  const parts = reply instanceof Pairs ? reply.pairs : reply instanceof Push ? reply.messages : reply
+  if (reply instanceof Pairs) return sizeOf(reply.pairs, partBytes)
+  if (reply instanceof Push) return sizeOf(reply.messages, partBytes)
   let bytes = FRAME_BYTES
-  for (const part of parts as Iterable<Reply>) bytes += sizeOf(part, partBytes)
+  for (const part of reply as Iterable<Reply>) bytes += sizeOf(part, partBytes)
   return bytes
 }
 
@@ -218,7 +223,7 @@ function pushSignOf(protocol: Protocol): string {
   return protocol === 2 ? '*' : '>'
 }
 
-/** A line end in the string would begin another reply. */
+/** Replaces line ends, because a client would read what follows one as another reply. */
 function lineOf(text: string): string {
   return `${Buffer.from(text.slice(0, LINE_LENGTH_MAX).replace(/[\r\n]/g, ' ')).toString('latin1')}\r\n`
 }

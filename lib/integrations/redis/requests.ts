@@ -12,7 +12,7 @@ export interface RequestLimits {
   readonly argumentsMax: number
   /** All arguments of a request together. */
   readonly bytesMax: number
-  /** The word for a number beyond these limits. */
+  /** The adjective in the protocol error for a request beyond these limits. */
   readonly beyond: 'invalid' | 'unauthenticated'
 }
 
@@ -33,11 +33,11 @@ const ZERO = 0x30
 export class RequestReader {
   limits: RequestLimits
   readonly #input = new Input()
-  /** The arguments of the request that is under way, how many it lacks, and the bytes of those that it has. */
+  /** The request being parsed: its arguments so far, the number still missing, and their bytes so far. */
   #arguments: Buffer[] = []
   #missing = 0
   #bytes = 0
-  /** The length of the argument that is under way. */
+  /** The length of the next argument, once its header has been parsed. */
   #length: number | undefined
 
   constructor(limits: RequestLimits) {
@@ -95,7 +95,7 @@ export class RequestReader {
     return true
   }
 
-  /** The number of a line like `*3`. Each argument has one, so its bytes are read in place. */
+  /** Parses the number of a line like `*3`. Each argument has such a line, so no string is allocated for it. */
   #readCount(end: number, max: number, name: 'bulk' | 'multibulk'): number {
     const { bytes, at: start } = this.#input
     const last = bytes[end - 1] === RETURN ? end - 1 : end
@@ -123,7 +123,7 @@ function broken(why: string): Refusal {
 }
 
 const ESCAPED: Readonly<Record<string, string>> = { n: '\n', r: '\r', t: '\t', b: '\b', a: '\x07' }
-/** A word in double quotes, in single quotes or without any, and the blanks behind it. `\s` would take the end of 'à' too. */
+/** Matches a word, quoted or not, and the blanks after it. It avoids `\s`, which matches the last UTF-8 byte of 'à'. */
 const WORD = /(?:"((?:\\[\s\S]|[^"\\])*)"|'((?:\\'|[^'])*)'|([^\t-\r "'][^\t-\r ]*))(?:[\t-\r ]+|$)/y
 
 /** The words of a line. Quotes keep blanks together. */

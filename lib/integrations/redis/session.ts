@@ -1,4 +1,4 @@
-/** One client, as commands see it, and the arguments of a command. */
+/** The state of one client as commands see it, and the parsers for the arguments of commands. */
 import type { Cache, Version } from '../../index.ts'
 import type { Use } from '../server/pipeline.ts'
 import type { Trouble } from '../server/warnings.ts'
@@ -6,13 +6,13 @@ import type { Waiters } from './blocking/waiters.ts'
 import { type Protocol, Refusal, type Reply } from './replies.ts'
 import type { Scripts } from './scripts/scripts.ts'
 
-/** A key whose name is no string has its bytes in Latin-1. */
+/** A key that is not valid UTF-8 is stored as a list, with its bytes in Latin-1. */
 export type StoredKey = string | readonly [kind: 'bytes', latin1: string]
 export type Database = Cache<unknown, StoredKey>
 
 /** The options of each cache behind a server. */
 export const SERVER_CACHE = {
-  // No region could load these values.
+  // These values have no loader, so other regions need copies.
   regions: 'copy',
   ttl: 'forever',
   maxValueBytes: '14mb',
@@ -74,7 +74,7 @@ export interface Session {
   watched: Watched | undefined
   /** The databases that may have lost writes of this client since its last `WAIT`. */
   readonly unconfirmed: Set<Database>
-  /** The connection closes behind the next reply. */
+  /** The connection closes after the next reply. */
   isLeaving: boolean
   /** The names that the client has subscribed to, in Latin-1. */
   readonly channels: Set<string>
@@ -82,11 +82,11 @@ export interface Session {
   readonly patterns: Map<string, (channel: Uint8Array) => boolean>
   /** The memory of its channels and patterns. */
   subscribedBytes: number
-  /** The same together with that of its batch. */
+  /** `subscribedBytes` plus the memory of its batch. */
   readonly heldBytes: number
-  /** Sends a message that the client has not asked for. */
+  /** Sends a Pub/Sub message. */
   push(message: Reply): void
-  /** Closes the connection, and tells the operator why. */
+  /** Closes the connection, and logs the reason. */
   cutOff(trouble: Trouble): void
   /** Runs a command. It never throws, because an error is a reply too. Only the promise may fail. */
   execute(request: Request): Answer
@@ -130,7 +130,7 @@ export function countAtLeast(least: number, argument: Buffer | undefined, refusa
   throw new Refusal(refusal)
 }
 
-/** Some commands have the number of their keys before them, and options behind them. */
+/** Splits the arguments of a command of the form `numkeys key … option …`. */
 export function keysBehind(count: Buffer | undefined, given: Request, tooFew: string, tooMany = SYNTAX_ERROR) {
   const wanted = countAtLeast(1, count, tooFew)
   if (wanted > given.length) throw new Refusal(tooMany)
@@ -140,7 +140,7 @@ export function keysBehind(count: Buffer | undefined, given: Request, tooFew: st
 /** Options with their own arguments. */
 export type Options = ReadonlyMap<string, Request>
 
-/** Reads the options behind the other arguments. `sizes` says how many arguments each of them has. */
+/** Parses trailing options. `sizes` gives the number of arguments that each option takes. */
 export function optionsIn(given: Request, sizes: Readonly<Record<string, number>>): Options {
   const options = new Map<string, Buffer[]>()
   for (let i = 0; i < given.length; ) {

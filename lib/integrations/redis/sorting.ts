@@ -17,7 +17,7 @@ import {
 const OPTIONS = { BY: 1, LIMIT: 2, GET: 1, ASC: 0, DESC: 0, ALPHA: 0, STORE: 1 }
 const NOT_A_NUMBER = "ERR One or more scores can't be converted into double"
 const NOTHING = Buffer.alloc(0)
-/** The parts in a reply, with those of `GET`. */
+/** Maximum number of elements in a reply, including those that `GET` adds. */
 const FOUND_MAX = 2 ** 16
 
 export async function sort({ cache }: Session, [, name, ...given]: Request, command: string): Promise<Reply> {
@@ -49,11 +49,11 @@ export async function sort({ cache }: Session, [, name, ...given]: Request, comm
 function partsIn(run: RunCommand): readonly Buffer[] {
   const type = run('TYPE')
   if (type === 'set') return [...run('SMEMBERS')]
-  // A string has no parts, and is refused.
+  // For a string, `LRANGE` throws the error for a wrong type.
   return type === 'zset' ? (run('ZRANGE', 0, -1) as readonly Buffer[]) : run('LRANGE', 0, -1)
 }
 
-/** A pattern without a star asks for the order that the parts have. */
+/** A `BY` pattern without a star skips the sorting, as in Redis. */
 async function inOrder(cache: Database, parts: readonly Buffer[], options: Options) {
   const by = options.get('BY')?.at(-1)
   const isReversed = options.has('DESC')
@@ -82,7 +82,8 @@ async function lookUp(cache: Database, pattern: Buffer, parts: readonly Buffer[]
   const names = parts.map(part => Buffer.concat([Buffer.from(before), part, Buffer.from(`${after}`)]))
   const values = await valuesOf(cache, names)
   return values.map(value => {
-    const found = field === undefined ? value : value instanceof Map ? value.get(field) : undefined
+    let found = value
+    if (field !== undefined) found = value instanceof Map ? value.get(field) : undefined
     return found === undefined || isStructure(found) ? null : Buffer.from(bytesOf(found))
   })
 }

@@ -30,10 +30,9 @@ export async function getRange({ cache }: Session, [, name, first, last]: Reques
   const to = integerOf(last)
   const value = bufferOf(await cache.get(keyOf(name as Buffer)))
   if (from < 0 && to < from) return ''
-  const [start, end] = [from, to].map(place => Math.max(0, place < 0 ? place + value.length : place)) as [
-    number,
-    number
-  ]
+  const indexOf = (place: number): number => Math.max(0, place < 0 ? place + value.length : place)
+  const start = indexOf(from)
+  const end = indexOf(to)
   // A view would keep the whole value in memory while the reply waits.
   return Buffer.from(value.subarray(start, Math.max(start, end + 1)))
 }
@@ -42,7 +41,9 @@ function bufferOf(value: unknown): Buffer {
   return value === undefined ? Buffer.alloc(0) : Buffer.from(bytesOf(value))
 }
 
-/** Nearly every write has no options, or only a time. It does not need the old value, so it waits for nothing. */
+/**
+ * A `SET` without options, or with only `EX`, does not need the old value, so it takes the fast path of `cache.set`.
+ */
 export function set(session: Session, request: Request, command: string): Answer {
   const [, name, value, unit, seconds] = request
   const isTimed = request.length === 5 && wordOf(unit) === 'EX' && /^[1-9]\d{0,8}$/.test(`${seconds}`)
@@ -51,7 +52,7 @@ export function set(session: Session, request: Request, command: string): Answer
   return session.cache.set(keyOf(name as Buffer), value, options).then(() => OK)
 }
 
-/** The reply of `apply` to a client. A string in it is the id of an entry, a score or a status. */
+/** Converts a result of `apply` to a reply. A string in it is the id of a stream entry, a score or a status. */
 export function replyFrom(reply: unknown): Reply {
   if (typeof reply === 'string' && /^\d+-/.test(reply)) return reply
   if (typeof reply === 'string') return /^-?(\d|inf)/.test(reply) ? new Score(reply) : new Status(reply)

@@ -1,4 +1,4 @@
-/** Commands on hashes, sets, sorted sets and lists that `apply` does not make. */
+/** Commands on hashes, sets, sorted sets and lists that need more than a single call of `apply`. */
 import type { CommandName } from '../../index.ts'
 import { chosenFrom } from '../server/turns.ts'
 import { keyOf } from './keys.ts'
@@ -7,7 +7,7 @@ import { NO_LIST, plain, Refusal, type Reply } from './replies.ts'
 import { countAtLeast, keysBehind, type Request, type Session, SYNTAX_ERROR, wordOf } from './session.ts'
 import { change, replyFrom } from './strings.ts'
 
-/** `LPOP` and `RPOP`. With a count, no value is no list. */
+/** `LPOP` and `RPOP`. With a count, a missing key is answered with a null array, and not with a null string. */
 export async function popItems(session: Session, request: Request, command: string): Promise<Reply> {
   return (await change(session, request, command)) ?? (request.length > 2 ? NO_LIST : null)
 }

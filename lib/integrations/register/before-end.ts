@@ -16,7 +16,7 @@ export function beforeProcessEnds(lastStep: () => void): void {
 }
 
 function beforeTermination(signal: (typeof SIGNALS)[number], lastStep: () => void): void {
-  // It must come first, because a listener of `once` is removed before it runs, and would not be counted.
+  // Prepended, because a `once` listener is removed before it runs, and a later `listenerCount` would miss it.
   process.prependListener(signal, onSignal)
 
   function onSignal(): void {
@@ -24,7 +24,7 @@ function beforeTermination(signal: (typeof SIGNALS)[number], lastStep: () => voi
     lastStep()
     process.off(signal, onSignal)
     process.kill(process.pid, signal)
-    // The first process of a container ignores the signal. It must not go on after its last step.
+    // PID 1 of a container ignores the signal, but must not keep running after the last step.
     process.exit(128 + constants.signals[signal])
   }
 

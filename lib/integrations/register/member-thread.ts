@@ -54,7 +54,7 @@ export class MemberThread {
       throw new Error('The thread of cachemesh/register has crashed.', { cause })
     })
     this.#port = port1
-    // All other reports answer a wait of this class, and never reach the event loop.
+    // Only warnings arrive through the event loop. `#waitForReport` receives all other reports synchronously.
     port1.on('message', emitWarning).unref()
   }
 

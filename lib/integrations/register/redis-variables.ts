@@ -46,7 +46,10 @@ function checkComplete(variables: readonly RedisVariable[]): void {
   throw new WrongUsage(`CACHEMESH_REDIS_VARIABLES has no variable for the ${missing}. Add one, as in ${EXAMPLE}.`)
 }
 
-/** Neither Redis nor the mesh may win silently: the processes of one application would not share their locks. */
+/**
+ * Rejects a variable that points to a real Redis. If either side won silently, the processes of one application might
+ * not share their locks.
+ */
 function checkUnset(variables: readonly RedisVariable[], env: NodeJS.ProcessEnv): void {
   // A host or a port does not show where it came from, so it counts as inherited if a password is.
   const isInherited = (variable: RedisVariable): boolean =>

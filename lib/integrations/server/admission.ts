@@ -1,8 +1,8 @@
 /**
- * Limits the clients that begin their commands in one turn. The others wait, in the order in which they came.
+ * Limits how long clients may start commands in one turn of the event loop. Further clients wait in FIFO order.
  *
- * `Turns` cuts the work of one client into pieces, but each of a thousand clients may have only one large command. In
- * one turn, these would stop the application until the other members declare it dead.
+ * `Turns` slices the work of one client, but each of a thousand clients may have a single large command. Run in one
+ * turn, these would block the process until the other members declare it dead.
  */
 import { performance } from 'node:perf_hooks'
 import { setImmediate as nextTurn } from 'node:timers/promises'
@@ -13,7 +13,7 @@ const TURN_MS_MAX = 25
 class Admission {
   /** When the first client of this turn began. */
   #startMs: number | undefined
-  /** Each client has at most one place. It keeps that place if it disconnects, because its commands still run. */
+  /** Each client waits at most once. It stays queued if it disconnects, because its commands still run. */
   #waiting = 0
   #last = Promise.resolve()
 

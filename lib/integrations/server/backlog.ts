@@ -8,14 +8,14 @@
  */
 import type { Trouble } from './warnings.ts'
 
-/** For replies, and as many for the messages of subscribers. */
+/** The limit for unread replies. Unread messages of subscribers have a separate limit of the same size. */
 const BYTES_MAX = 128 * 1024 ** 2
 /**
- * For the objects of waiting requests and subscriptions. A few bytes of a client make one, and a full heap terminates
- * the process.
+ * The limit for the heap objects of pending requests and subscriptions. A client can create one with a few bytes, and a
+ * full heap terminates the process.
  */
 const HELD_BYTES_MAX = 256 * 1024 ** 2
-/** The bytes of values lie outside of the heap, and many clients may send large ones at once. So they may take 1 GB. */
+/** Values are off the heap, and many clients may send large ones at once. With this weight, they may take 1 GB. */
 export const VALUE_BYTE_WEIGHT = 1 / 4
 const FULL_MS_MAX = 2_000
 const CHECK_EVERY_BYTES = 4 * 1024 ** 2
@@ -43,10 +43,15 @@ export class Backlog {
   }
 
   untilCapacity(): Promise<void> {
-    return new Promise(resolve => (this.isFull ? this.#waiting.push(resolve) : resolve()))
+    return new Promise(resolve => {
+      if (this.isFull) this.#waiting.push(resolve)
+      else resolve()
+    })
   }
 
-  /** The requests and subscriptions of this client take so much memory now. */
+  /**
+   * Records the current memory of a client's requests and subscriptions. Over the limit, the largest client is cut off.
+   */
   holds(client: Reader, bytes: number): void {
     this.#heldBytes += bytes - (this.#held.get(client) ?? 0)
     if (bytes === 0) this.#held.delete(client)
@@ -57,7 +62,7 @@ export class Backlog {
     this.holds(largest, 0)
   }
 
-  /** So many more bytes wait for this reader. */
+  /** Records that more bytes are queued for this reader. */
   grew(reader: Reader, bytes: number): void {
     this.#behind.add(reader)
     this.#uncheckedBytes += bytes
@@ -87,7 +92,7 @@ export class Backlog {
     this.#fullSinceMs = undefined
   }
 
-  /** One client goes on in each turn. Otherwise all would make their replies before the first one is counted. */
+  /** Resumes one client per turn. Otherwise all would produce their replies before the first one is counted. */
   #resumeNext(): void {
     setImmediate(() => {
       if (this.isFull || this.#waiting.length === 0) return
@@ -97,7 +102,7 @@ export class Backlog {
   }
 }
 
-/** The readers that are furthest behind. Without them, the others are within the limit. */
+/** Returns the readers that are furthest behind, as many as it takes to bring the rest within `bytesMax`. */
 function beyond(bytesMax: number, readers: readonly Reader[]): Reader[] {
   let bytes = 0
   return readers

@@ -1,5 +1,5 @@
 /**
- * The socket of one client, whatever its protocol.
+ * Handles the socket of one client for any protocol: reading, backpressure, batched writes and closing.
  *
  *   bytes ─▶ conversation ─▶ commands ─▶ pipeline ─▶ replies ─▶ conversation ─▶ bytes, once in each turn
  *
@@ -13,25 +13,25 @@ import type { Client } from './listen.ts'
 import { Pipeline, type Receiver, type Runner } from './pipeline.ts'
 import { CutOff, type Trouble } from './warnings.ts'
 
-/** Bytes that the client has not read yet. */
+/** With more unread bytes than this, a client is behind, and its pipeline pauses. */
 const UNREAD_BYTES_MAX = 1024 ** 2
-/** Bytes of commands that the server reads while replies wait. Beyond that, both sides may wait for each other. */
+/** Maximum bytes of commands that the server reads ahead while replies wait. Beyond that, both sides may deadlock. */
 const AHEAD_BYTES_MAX = 16 * 1024 ** 2
 /** Such a deadlock ends after this time. Other clients have no deadline, because a slow reader looks idle with TLS. */
 const STUCK_MS_MAX = 60_000
-/** Bytes of messages from channels that the client has not read yet, and their number. */
-const UNHEARD_BYTES_MAX = 32 * 1024 ** 2
-const UNHEARD_MAX = 2 ** 16
-/** So many bytes are worth a write of their own. */
+/** Limits on the unread Pub/Sub messages of a client, in bytes and in number. */
+const UNREAD_MESSAGE_BYTES_MAX = 32 * 1024 ** 2
+const UNREAD_MESSAGES_MAX = 2 ** 16
+/** Output of this size is written at once, without waiting for the end of the turn. */
 export const PIECE_BYTES = 64 * 1024
-/** Shorter strings wait for more while the socket is full, because each waiting write takes some hundred bytes. */
+/** While the socket is full, shorter output is coalesced, because each queued write costs some hundred bytes. */
 const WAITING_BYTES_MIN = 4 * 1024
 
-/** The talk with one client, in the protocol of its server. */
+/** The protocol-specific half of a connection: it parses commands, runs them, and encodes their replies. */
 export interface Conversation<Command, Reply> extends Runner<Command, Reply> {
-  /** The client has said goodbye. The connection closes behind the last reply. */
+  /** The client has quit. The connection closes after the last reply. */
   readonly isOver: boolean
-  /** Clients may send without reading. They notice that a server has closed only when a write fails. */
+  /** True if clients may send without reading (`noreply`). They notice a closed server only when a write fails. */
   readonly hasQuietCommands: boolean
   /** The connection sets it when no reply can reach the client any more. Then reads need not run. */
   isDisconnected?: boolean
@@ -65,7 +65,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
   #isUnreadable = false
   #isServerClosing = false
   #unsent = ''
-  /** Bytes that have come since `serve` began. */
+  /** Bytes received since `#serve` began. */
   #aheadBytes = 0
 
   constructor(socket: Socket, conversation: Conversation<Command, Reply>, backlog: Backlog) {
@@ -77,10 +77,13 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
       if (this.#isEnding) return
       conversation.receive(piece)
       this.#hasNewBytes = true
-      if (!this.#isServing) return void this.#serve()
+      if (!this.#isServing) {
+        void this.#serve()
+        return
+      }
       this.#aheadBytes += piece.length
       this.#countHeld()
-      // The next command waits for others. Then the rest stays in the socket.
+      // The next command is waiting for earlier ones. Apply backpressure, unless the connection must read ahead.
       if (!this.#readsAhead) socket.pause()
     })
     socket.setTimeout(STUCK_MS_MAX).on('timeout', () => {
@@ -109,7 +112,8 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
 
   untilServed(): Promise<void> {
     return new Promise(resolve => {
-      // The commands of a client that is cut off never run. Unauthenticated clients must not lock others out.
+      // The commands of a client that is cut off never run. Unauthenticated clients are not waited for either, because
+      // they could otherwise lock others out.
       if (!this.#isServing || this.#isCutOff || this.#conversation.isUnauthenticated) resolve()
       else this.#onServed = resolve
     })
@@ -120,7 +124,10 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     return this.#isServerClosing || this.#isUnreadable || this.#conversation.isOver
   }
 
-  /** The client does not read as fast as it asks. One that is cut off stays behind, because it repeats its commands elsewhere. */
+  /**
+   * True if the client reads its replies too slowly. A client that was cut off stays behind for ever, so that its
+   * commands never run here: it retries them at another server.
+   */
   get isBehind(): boolean {
     if (this.#socket.destroyed) return this.#isCutOff
     // Unauthenticated clients must not fill the backlog that all clients share.
@@ -133,7 +140,9 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     return destroyed && (errored === null || errored instanceof CutOff)
   }
 
-  /** A paused socket would not tell that a blocked client has gone. */
+  /**
+   * True while replies wait or the client is blocked. A paused socket would not report a blocked client's disconnect.
+   */
   get #readsAhead(): boolean {
     const { isBlocked = false, isUnauthenticated } = this.#conversation
     return (this.#socket.writableNeedDrain || isBlocked) && this.#aheadBytes < AHEAD_BYTES_MAX && !isUnauthenticated
@@ -145,10 +154,11 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     this.#aheadBytes = 0
     this.#isServing = true
     try {
-      // A socket that resumes emits several pieces in one turn. So one may come between the end of `take` and its `await`.
+      // A resumed socket emits several chunks in one turn, so one may arrive between the end of `take` and its `await`.
       while (this.#hasNewBytes) {
         if (this.#backlog.isFull) await this.#backlog.untilCapacity()
-        // An unauthenticated client would lose its connection while its password waits in line (`unauthenticated.ts`).
+        // An unauthenticated client skips the queue, or it could time out while its `AUTH` waits
+        // (`unauthenticated.ts`).
         if (!this.#conversation.isUnauthenticated && !admission.enter()) await admission.wait()
         this.#hasNewBytes = false
         await this.#pipeline.take(() => this.#nextCommand())
@@ -164,7 +174,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     this.#flushSoon()
   }
 
-  /** While the backlog is full, `serve` has to come back for the remaining bytes. */
+  /** While the backlog is full, it returns nothing and sets `#hasNewBytes`, so that `#serve` retries later. */
   #nextCommand(): Command | undefined {
     if (this.#isEnding) return undefined
     if (!this.#backlog.isFull) return this.#conversation.next()
@@ -172,11 +182,13 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     return undefined
   }
 
-  /** Sends a message of a channel. A client that does not read them is cut off, because others go on publishing. */
+  /**
+   * Sends a Pub/Sub message. A client with too many unread ones is cut off, because publishers cannot be paused for it.
+   */
   push(message: Reply): void {
     this.isSubscriber = true
     const bytes = this.#socket.writableLength + this.#pipeline.replyBytes
-    if (bytes > UNHEARD_BYTES_MAX || this.#pipeline.length > UNHEARD_MAX) this.cutOff('messages')
+    if (bytes > UNREAD_MESSAGE_BYTES_MAX || this.#pipeline.length > UNREAD_MESSAGES_MAX) this.cutOff('messages')
     this.#pipeline.push(message)
   }
 
@@ -209,7 +221,8 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
 
   #toSocket(part: string | Uint8Array): void {
     if (!this.#socket.writable) return
-    // A joined string keeps all its pieces while it waits, and they take eight times its length.
+    // A concatenated string keeps all its pieces while it is queued, which take eight times its length. A buffer does
+    // not.
     const mustWait = typeof part === 'string' && this.#socket.writableLength > 0
     this.#socket.write(mustWait ? Buffer.alloc(part.length, part, 'latin1') : part, 'latin1')
     // The event `close` comes only after the work of this turn.
@@ -218,8 +231,8 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
   }
 
   /**
-   * At the end of this turn, after the requests of all clients. The first reply wakes the process of the clients, which
-   * takes longer than anything else here. So all others should find it awake.
+   * Flushes at the end of this turn, after the requests of all clients. The first reply wakes the clients' process,
+   * which is the most expensive step here. Written together, the other replies find that process awake.
    */
   #flushSoon(): void {
     if (this.#isFlushing) return
@@ -242,7 +255,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     if (!isOver || this.#pipeline.length > 0 || this.#isServing) return
     if (this.#isServerClosing && this.#conversation.awaitsMessages) return this.#flushSoon()
     this.#flush()
-    // A closing server goes on reading, because a client whose write fails drops the replies that it has not read.
+    // A closing server only half-closes and keeps reading, because a client whose write fails drops its unread replies.
     if (this.#isServerClosing && !this.#conversation.hasQuietCommands) this.#socket.end()
     else this.#socket.destroySoon()
   }

@@ -1,17 +1,17 @@
-/** Reads lines and blocks of bytes from the pieces of a stream. They are put together only when all of one is here. */
+/** Reads lines and blocks from the chunks of a stream. Chunks are joined only once a line or block is complete. */
 import { VALUE_BYTE_WEIGHT } from './backlog.ts'
 
 const NOTHING = Buffer.alloc(0)
 const RETURN = 0x0d
 const NEWLINE = 0x0a
-/** The objects of a piece, which may have a single byte. */
+/** Estimated heap overhead of one chunk, which may hold just a single byte. */
 const PIECE_OVERHEAD_BYTES = 256
 
 export class Input {
   /** The unread bytes begin at `at`. A caller may read them in place after `has` or `lineEnd`. */
   bytes: Buffer = NOTHING
   at = 0
-  /** The pieces behind `bytes`. */
+  /** The chunks that follow `bytes`. */
   #later: Buffer[] = []
   #laterBytes = 0
   #hasLaterLine = false
@@ -41,7 +41,7 @@ export class Input {
     return this.#later.length * PIECE_OVERHEAD_BYTES + this.#length * VALUE_BYTE_WEIGHT
   }
 
-  /** True if so many bytes are here. They are then in `bytes`. */
+  /** True if `count` bytes have arrived. They are then contiguous in `bytes`. */
   has(count: number): boolean {
     if (this.bytes.length - this.at >= count) return true
     if (this.#length < count) return false
@@ -77,7 +77,7 @@ export class Input {
 
   #moveTo(at: number): void {
     this.at = at
-    // An idle client would keep its last request in memory.
+    // Release the buffer, or an idle client would keep its last request in memory.
     if (at === this.bytes.length) this.#beginWith(NOTHING)
   }
 

@@ -4,11 +4,11 @@
  *   INCR a ─▶ EXPIRE a        Four commands take two round trips,
  *   INCR b ─▶ EXPIRE b        and so do two hundred.
  *
- * A write runs alone with its key. Reads of a key may run together.
+ * It works like a read-write lock for each key: a write runs alone, and reads may run together.
  */
 import { randomInt } from 'node:crypto'
 
-/** Reads that fetch one value share a request. Each gets a copy, all in one turn. */
+/** Maximum number of concurrent reads of one key. They share a request, and all get their copy in the same turn. */
 const COPIES_MAX = 8
 
 export interface KeyUse {
@@ -20,9 +20,9 @@ export interface KeyUse {
 }
 
 export class KeyOrder<User extends { readonly use: KeyUse }> {
-  /** For each key: its last write if there is one, and the reads behind it. */
+  /** For each key: its last write if there is one, and the reads after it. */
   readonly #users = new Map<number, User[]>()
-  /** The keys of all users. A command that lacks its key counts too. */
+  /** The total number of keys of all users. A command without a key counts as one. */
   size = 0
 
   /** Returns the earlier users that must complete before this one begins. Some may have completed already. */
@@ -50,7 +50,7 @@ export class KeyOrder<User extends { readonly use: KeyUse }> {
   }
 }
 
-/** Without it, a client could choose thousands of keys whose hashes share a bucket of a `Map`. */
+/** A random seed against hash flooding: a client could otherwise choose thousands of keys that share a bucket. */
 const SEED = randomInt(2 ** 30)
 
 /** 30 bits of FNV-1a. */

@@ -30,15 +30,13 @@ const ONLY_OWNER = 0o177
 const PASSWORD_LENGTH_MIN = 16
 const CLIENTS_MAX = 10_000
 /**
- * Clients that have disconnected while their commands wait. One that gives up and tries again would add them endlessly.
+ * Maximum number of disconnected clients whose commands are still queued. At this limit, new connections are refused,
+ * because a client that times out and reconnects would otherwise add commands without bound.
  */
 const DISCONNECTED_MAX = 256
-/** As `maxConnections`. Node 20 takes 0 for no limit. */
+/** The value of `maxConnections` that refuses all clients. Node 20 treats 0 as no limit. */
 const NO_CLIENTS = -1
-/**
- * After this time without a byte, the system asks the machine of a client. One that is down would keep its place for
- * ever.
- */
+/** Idle time before TCP keepalive probes begin. Without them, a dead machine would hold its connections for ever. */
 const KEEP_ALIVE_MS = 60_000
 /** A server that closes waits this long for its clients. An idle one in a pool does not notice the shutdown. */
 const CLOSE_MS_MAX = 2_000
@@ -90,15 +88,15 @@ export interface ProtocolServer extends AsyncDisposable {
 
 export interface Client {
   /**
-   * Reads no more commands, and closes the connection after the last reply. Clients repeat an unanswered command at the
-   * next server, so an `INCR` would count twice.
+   * Stops reading commands, and closes the connection after the last reply. Each command that has run must be answered:
+   * clients retry an unanswered one at the next server, so an `INCR` would count twice.
    */
   end(): void
   /** After the socket has closed: resolves when no command waits to begin. */
   untilServed(): Promise<void>
 }
 
-/** Calls `onSocket` for each client until the server closes. A client with the password must be admitted. */
+/** Calls `onSocket` for each client until the server closes. `admit` must be called when a client has authenticated. */
 export async function startServer(
   mesh: Pick<Mesh, 'warn'>,
   address: ServerAddress,
@@ -123,7 +121,7 @@ export async function startServer(
   server.on(address.tls === undefined ? 'connection' : 'secureConnection', socket => {
     // A client may close its side before its commands have run.
     socket.allowHalfOpen = true
-    // Otherwise the second reply to a pipeline waits 40 ms, until the client confirms the first one.
+    // With Nagle's algorithm, the second reply to a pipeline would wait 40 ms for the delayed ACK of the first one.
     socket.setNoDelay()
     // After an error of TLS, Node leaves the socket open.
     socket.on('error', () => socket.destroy())
@@ -175,10 +173,10 @@ async function listen(server: Server, { path, port, host = '127.0.0.1' }: Server
 }
 
 async function listenAt(server: Server, where: ListenOptions): Promise<void> {
-  // The file has its mode from the start, so that nobody can come in before a later `chmod`.
+  // The umask creates the file with the right mode. With a later `chmod`, others could connect in between.
   const mask = where.path === undefined ? undefined : process.umask(ONLY_OWNER)
   try {
-    // Workers of node:cluster would otherwise ask their parent to make the file.
+    // Without `exclusive`, a worker of node:cluster would have its parent create the file.
     server.listen({ ...where, exclusive: true })
   } finally {
     if (mask !== undefined) process.umask(mask)

@@ -1,32 +1,35 @@
 /**
- * Runs many commands of one client at the same time, so that each member is asked once for all of them. The replies leave
- * in the order of the commands.
+ * Runs many commands of one client concurrently, so that they share one request to each member. The replies are sent in
+ * the order of the commands.
  *
  *   added ─▶ waits for its keys (`key-order.ts`) ─▶ due ─▶ running ─▶ done ─▶ sent, when all before it are
  *                                                    ▲         │
  *                                                    └─────────┘ the reply of a read does not fit in memory
  *
- * A client that does not read holds up its own commands. Large replies wait as values, and few of them at a time.
+ * A client that does not read its replies stalls only its own commands. Large replies wait unencoded, and only a few at
+ * a time.
  */
 import { KeyOrder, type KeyUse } from './key-order.ts'
 import { Turns } from './turns.ts'
 
 // At each of the next three limits, a command waits until the pipeline is empty.
-/** The size of a value is known only when it is here. More keys would hardly save time. */
+/**
+ * Maximum number of keys in flight. The size of a value is unknown until it arrives, and more keys hardly save time.
+ */
 const KEYS_MAX = 256
 const COMMANDS_BYTES_MAX = 16 * 1024 ** 2
-/** Commands that wait for each other. A server that closes needs time for so many round trips. */
+/** Longest chain of dependent commands. Each takes a round trip, and a closing server has to wait for all of them. */
 const DEPTH_MAX = 16
-/** Bytes of replies that wait for one before them. */
+/** Maximum bytes of replies that wait for an earlier one. */
 const REPLIES_BYTES_MAX = 16 * 1024 ** 2
-/** The clients with commands under way have equal shares of so many keys, and at least one command each. */
+/** Keys in flight for all clients. Those with running commands get equal shares, and at least one command each. */
 const RUNNING_KEYS_MAX = 2_048
-/** All servers share it, as they share the thread of the application. */
+/** The number of clients with running commands. All servers share it, as they share the application's thread. */
 let runningClients = 0
 
-/** The things that a command uses while it is under way. */
+/** The resources that a command uses while it is in flight. */
 export interface Use extends KeyUse {
-  /** Only commands of one group run together. So `DEL lock` can wait for a `SET` of another key. */
+  /** Only commands of one group run together. This lets `DEL lock` wait for a `SET` of another key. */
   readonly group: string
   /** The bytes of its arguments. */
   readonly bytes: number
@@ -50,12 +53,12 @@ export interface Receiver<Reply> {
    * capacity again.
    */
   readonly isBehind: boolean
-  /** The reply of a read has to wait. False if the replies of other clients leave no capacity for it. */
+  /** Called before the reply of a read is buffered. False if the replies of other clients leave no capacity for it. */
   mayHold?(bytes: number): boolean
   send(reply: Reply): void
 }
 
-/** Such a step counts as a write, so it never runs again. */
+/** For a step whose keys are not tracked. It counts as a write, so it is never rerun. */
 const NO_KEYS: KeyUse = { keys: [], isWrite: true }
 
 /** A command on its way through the pipeline, or a message of a channel. */
@@ -84,10 +87,10 @@ export class Pipeline<Command, Reply> {
   readonly #steps: Step<Command, Reply>[] = []
   /** The steps whose keys have become free. */
   readonly #due: Step<Command, Reply>[] = []
-  /** Made anew each time, because the old tables of a cleared `Map` keep their steps from the garbage collector. */
+  /** Replaced and not cleared, because the old tables of a cleared `Map` keep their steps from being collected. */
   #order: KeyOrder<Step<Command, Reply>> | undefined
   #turns = new Turns()
-  /** The group whose commands may join those under way. Undefined if none may. */
+  /** The group whose commands may join those in flight. Undefined if none may. */
   #openGroup: string | undefined
   #running = 0
   #commandBytes = 0
@@ -120,7 +123,7 @@ export class Pipeline<Command, Reply> {
     }
   }
 
-  /** Adds a message that no command has asked for. */
+  /** Queues a reply that is already complete, such as a Pub/Sub message. */
   push(reply: Reply): void {
     if (this.#steps.length === 0) return this.#receiver.send(reply)
     const step = new Step<Command, Reply>(undefined)
@@ -147,7 +150,7 @@ export class Pipeline<Command, Reply> {
     else this.push(answer)
   }
 
-  /** False if the command cannot run together with those under way. */
+  /** Adds the command to those in flight. Returns false if it cannot run together with them. */
   #join(command: Command): boolean {
     if (this.#openGroup === undefined || this.#receiver.isBehind || !this.#hasCapacityFor(0)) return false
     if ((this.#order?.size ?? 0) * runningClients >= RUNNING_KEYS_MAX) return false
@@ -183,7 +186,7 @@ export class Pipeline<Command, Reply> {
 
   #await(step: Step<Command, Reply>, answer: Promise<Reply>): void {
     step.state = 'running'
-    // Idle workers must not shrink the shares of other clients.
+    // A blocked client, such as an idle queue worker, must not shrink the shares of other clients.
     const isCounted = this.#runner.isBlocked !== true
     if (isCounted && this.#running++ === 0) runningClients++
     const onReply = (reply: Reply): void => {
@@ -194,7 +197,7 @@ export class Pipeline<Command, Reply> {
     answer.then(onReply, error => onReply(this.#runner.refusalOf(error)))
   }
 
-  /** A read whose reply does not fit in memory runs again when it is the first step. */
+  /** Completes a step. A read whose reply does not fit in memory is dropped, and rerun when it is the first step. */
   #end(step: Step<Command, Reply>, reply: Reply): void {
     const bytes = this.#runner.bytesIn(reply)
     const isKept = step.use.isWrite || step === this.#steps[0] || this.#mayHold(bytes)
@@ -250,7 +253,7 @@ export class Pipeline<Command, Reply> {
     return first?.state === 'due' ? first : undefined
   }
 
-  /** Commands on keys of this process would follow each other without an end of the turn. */
+  /** Yields to the event loop. Commands on local keys would otherwise run back to back without ending the turn. */
   async #rest(): Promise<void> {
     this.#isResting = true
     await this.#turns.next()

@@ -1,17 +1,17 @@
 /**
- * Long work of a client, in pieces. Others are answered in between, because a server runs in the process of the
- * application.
+ * Slices long work of a client over several turns of the event loop. A server runs in the process of the application,
+ * and must not block it or other clients.
  */
 import { performance } from 'node:perf_hooks'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 
 const PIECE_MS_MAX = 10
-/** In a shorter piece, the write of the replies costs more than the commands. */
+/** The shortest time slice. In a shorter one, writing the replies costs more than running the commands. */
 const PIECE_MS_MIN = 0.25
-/** All clients share the capacity for calls under way with the application. */
+/** Maximum number of items per piece, because all clients share the limit on calls in flight with the application. */
 const PIECE_ITEMS_MAX = 512
 
-/** The items that are wanted. Each of them may take a while to look at. */
+/** Filters the items, and yields to the event loop in between, because each test may take a while. */
 export async function chosenFrom<T>(
   items: Iterable<T> | AsyncIterable<T>,
   isWanted: (item: T) => boolean
@@ -39,11 +39,11 @@ export async function inPieces<T, R>(
 }
 
 export class Turns {
-  /** The work that waits for the next turn, and shares its time. Otherwise 300 clients would make a turn of 3 s. */
+  /** The number of tasks that wait for the next turn, and share its time. Otherwise 300 clients would block for 3 s. */
   static #resting = 0
   #startMs = performance.now()
 
-  /** True if this work has kept others waiting. Then `next` lets them run. */
+  /** True if this task has used up its time slice, and should await `next`. */
   get isOver(): boolean {
     return performance.now() - this.#startMs > Math.max(PIECE_MS_MIN, PIECE_MS_MAX / (1 + Turns.#resting))
   }

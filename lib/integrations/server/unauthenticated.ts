@@ -1,6 +1,6 @@
 /**
- * The connections of clients that have not given the password yet. Each has some seconds for it, whatever it sends. They
- * share a few places, and the oldest makes room for a new one. So they cannot lock other clients out.
+ * Limits the connections that have not authenticated yet. Each has a fixed deadline, whatever it sends. Their number is
+ * capped, and a new one evicts the oldest, so they cannot lock other clients out.
  */
 import type { Socket } from 'node:net'
 
@@ -35,7 +35,7 @@ export class UnauthenticatedClients {
   }
 }
 
-/** With TLS, a client speaks through another object than the socket that has entered. Both have the same address. */
+/** With TLS, `admit` gets the TLS socket and `enter` the raw one. They are matched by their remote address. */
 function isSame(a: Socket, b: Socket): boolean {
   return a === b || (a.remotePort !== undefined && a.remotePort === b.remotePort && a.remoteAddress === b.remoteAddress)
 }

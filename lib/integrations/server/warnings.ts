@@ -1,4 +1,4 @@
-/** Tells the operator why a server has cut a client off. The client itself sees only that its connection has closed. */
+/** Logs why a server has cut a client off. The client itself sees only that its connection has closed. */
 import type { Server, Socket } from 'node:net'
 import type { Mesh } from '../../index.ts'
 
@@ -27,16 +27,18 @@ export class CutOff extends Error {
   }
 }
 
-/** Clients connect again at once, so each trouble is logged once a minute. */
+/** Clients reconnect at once, so each kind of trouble is logged only once a minute. */
 export function warnOfTroubles(mesh: Pick<Mesh, 'warn'>, server: Server, address: string): void {
   const warn = (trouble: Trouble, detail: string | undefined): void => {
     const message = `The protocol server at ${address} ${MESSAGES[trouble]}${detail ? ` (${detail})` : ''}`
     mesh.warn('CACHEMESH_SERVER', message, `${trouble} at ${address}`)
   }
   const watch = (socket: Socket): void => {
-    // A closed socket has no address.
+    // Read the address now, because a closed socket has none.
     const { remoteAddress } = socket
-    socket.on('error', error => error instanceof CutOff && warn(error.trouble, remoteAddress))
+    socket.on('error', error => {
+      if (error instanceof CutOff) warn(error.trouble, remoteAddress)
+    })
   }
   server.on('connection', watch).on('secureConnection', watch)
   server.on('drop', client => warn('clients', client?.remoteAddress))

@@ -1,16 +1,17 @@
 /**
- * Tells the blocked clients of all servers which keys may have something new. A hint is the checksum of a key, and
- * travels on a topic. It only saves time: a wrong one costs a read, and polling makes up for a lost one (`waiters.ts`).
+ * Notifies all servers of keys that may have new items for their blocked clients. A hint is the checksum of a key, and
+ * is published on a topic. It is only an optimization: a wrong one costs a read, and polling makes up for a lost one
+ * (`waiters.ts`).
  */
 import { crc32 } from 'node:zlib'
 import { isMeshError, type Topic } from '../../../index.ts'
 
-/** The first hint leaves at once. Later ones share a message, so a busy writer sends few. */
+/** The first hint is sent at once. Later ones are batched for this long, so a busy writer sends few messages. */
 const SEND_EVERY_MS = 2
-/** Further keys are left to polling. */
+/** Maximum number of hints in one message. Further keys are found by polling. */
 const HINTS_MAX = 4_096
 
-/** The commands that may add to a list, a sorted set or a stream, each with the place of that key. */
+/** The commands that may add to a list, a sorted set or a stream, each with the index of that key in the request. */
 const FILLED_KEY: ReadonlyMap<string, number> = new Map([
   ...['LPUSH', 'RPUSH', 'ZADD', 'ZINCRBY', 'XADD'].map(command => [command, 1] as const),
   ...['ZUNIONSTORE', 'ZINTERSTORE', 'ZDIFFSTORE', 'ZRANGESTORE'].map(command => [command, 1] as const),
@@ -38,7 +39,7 @@ export class Hints {
     this.#onHint = onHint
   }
 
-  /** A server goes on listening between two waits, because other members take some time to learn of a subscription. */
+  /** The subscription outlasts a single wait, because other members take some time to learn of it. */
   listen(): void {
     this.#unsubscribe ??= this.#topic.on(hints => {
       for (const hint of hints) this.#onHint(hint)

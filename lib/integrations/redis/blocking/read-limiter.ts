@@ -8,7 +8,7 @@
  */
 import type { Backlog } from '../../server/backlog.ts'
 
-/** An entry may have 14 MB. */
+/** Maximum number of concurrent reads of one stream. It is low, because an entry may have 14 MB. */
 export const READS_MAX = 8
 
 interface Queue {

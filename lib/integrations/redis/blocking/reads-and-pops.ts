@@ -13,7 +13,7 @@ import { type Database, integerOf, numberOf, type Request, type Session, SYNTAX_
 import { replyFrom } from '../strings.ts'
 import type { Source, Waiter } from './waiters.ts'
 
-/** The keys of one command are read one after the other. */
+/** Maximum number of keys in one command, which are read one after the other. */
 const KEYS_MAX = 1_024
 
 type Call = readonly [command: CommandName, ...given: (Buffer | string)[]]
@@ -24,7 +24,7 @@ interface Pop {
   undo(popped: readonly Buffer[]): Call
 }
 
-/** A newer score of the same member stays. */
+/** With `NX`, a score that was written after the pop is kept. */
 const addAgain: Pop['undo'] = ([member, score]) => ['ZADD', 'NX', score as Buffer, member as Buffer]
 
 const POPS: ReadonlyMap<string, Pop> = new Map<string, Pop>([
@@ -156,7 +156,9 @@ export function keysOfBlocking(request: Request): Request | undefined {
   return POPS.has(command) && request.length > 2 ? popArgumentsOf(request).names : undefined
 }
 
-/** Runs a command of this file in a transaction on its key. It does not wait there, and finds nothing as null. */
+/**
+ * Runs a blocking command in a transaction on its key. It does not block there, and returns null if it finds nothing.
+ */
 export function tryInTransaction(run: RunCommand, name: Buffer, request: Request, protocol: Protocol): Reply {
   const pop = POPS.get(wordOf(request[0]))
   if (pop !== undefined) {

@@ -1,11 +1,12 @@
 /**
- * The blocked clients of a server, and when each of them tries its keys again (`reads-and-pops.ts`).
+ * Tracks the blocked clients of a server, and wakes them to retry their keys (`reads-and-pops.ts`).
  *
  *   a write through any server ─▶ a hint on a topic (`hints.ts`) ─┬─▶ the first client in each line of that key tries
  *   the poll timer, for lost hints and for writes of Node code ───┘
  *
- * Clients that ask the same question of one key form a line. Only the first one tries, and it wakes the next when it
- * leaves. So they are served in order, and a thousand idle workers cost as much as one.
+ * Clients that wait with the same command for the same key form a *line*, which is a FIFO queue. Only the first one
+ * retries, and it wakes the next when it leaves. Clients are thus served in order, and a thousand idle workers cost as
+ * much as one.
  */
 import type { Topic } from '../../../index.ts'
 import { type Backlog, VALUE_BYTE_WEIGHT } from '../../server/backlog.ts'
@@ -13,9 +14,9 @@ import { Hints, hintOf } from './hints.ts'
 import { ReadLimiter } from './read-limiter.ts'
 
 export const POLL_EVERY_MS = 250
-/** With more lines, each is polled less often. */
+/** Maximum number of lines per poll. With more lines, each is polled less often. */
 const POLLED_LINES_MAX = 32
-/** Node's timers take no longer delay. It is 24 days, and a longer timeout counts as none. */
+/** The longest delay of a timer in Node, about 24 days. A longer timeout is treated as infinite. */
 const TIMEOUT_MS_MAX = 2 ** 31 - 1
 /** The memory of an argument beside its bytes, and of its place in a line. */
 const ARGUMENT_BYTES = 512
@@ -24,9 +25,9 @@ const ARGUMENT_BYTES = 512
 export interface Source {
   readonly cache: { readonly name: string }
   readonly name: Buffer
-  /** If one client finds nothing, all with the same question would find nothing. */
+  /** Identifies the read, such as `LPOP`. If one client finds nothing, neither would others with the same question. */
   readonly question: string
-  /** What one client finds is still there for the others. */
+  /** True if a read does not consume what it finds, as with `XREAD`. */
   readonly isShared: boolean
 }
 
@@ -34,7 +35,7 @@ export interface Source {
 export interface Waiter {
   /** No reply can reach the client. */
   readonly hasGone: boolean
-  /** Yields all sources at once, and then those that may have changed, until the wait is over. */
+  /** Yields all sources at once, and then those that may have changed, until the wait ends. */
   rounds<S extends Source>(sources: readonly S[]): AsyncIterable<readonly S[]>
 }
 
@@ -65,7 +66,10 @@ class Lines {
     return () => {
       const wasFirst = firstOf(line) === place
       line.delete(place)
-      if (line.size > 0) return wasFirst ? passOn(line, isShared) : undefined
+      if (line.size > 0) {
+        if (wasFirst) passOn(line, isShared)
+        return
+      }
       this.#all.delete(line)
       lines.delete(identity)
       if (lines.size === 0) this.#byHint.delete(hint)
@@ -92,7 +96,7 @@ function firstOf<T>(items: ReadonlySet<T>): T {
   return items.values().next().value as T
 }
 
-/** The client that has left may have found something, or may not have acted on its last hint. */
+/** Wakes the next client, or all for a shared source. The one that left may have found data, or left a hint unused. */
 function passOn(line: Line, isShared: boolean): void {
   for (const place of isShared ? line : [firstOf(line)]) place.wake()
 }
@@ -102,7 +106,7 @@ class Wait implements Waiter {
   readonly heldBytes: number
   readonly #lines: Lines
   readonly #limiter: ReadLimiter
-  #isOver = false
+  #hasEnded = false
   #resume = (): void => {}
   #leaveLimiter: (() => void) | undefined
 
@@ -112,9 +116,9 @@ class Wait implements Waiter {
     this.heldBytes = request.reduce((sum, { length }) => sum + ARGUMENT_BYTES + length * (1 + VALUE_BYTE_WEIGHT), 0)
   }
 
-  /** A try that is under way still counts. */
+  /** Ends the wait. The result of an attempt in flight still counts. */
   end(): void {
-    this.#isOver = true
+    this.#hasEnded = true
     this.#resume()
   }
 
@@ -126,22 +130,26 @@ class Wait implements Waiter {
         if (this.#leaveLimiter === undefined) this.#resume()
       }
     })
-    // The client joins before its first try. Otherwise it would miss the hint of a write right behind that try.
-    const exits = this.#isOver ? [] : sources.map(source => this.#lines.join(source, placeAt(source)))
+    // Join the lines before the first attempt. Otherwise the hint of a write right after that attempt would be missed.
+    const exits = this.#hasEnded ? [] : sources.map(source => this.#lines.join(source, placeAt(source)))
     try {
       do {
         yield sources.filter(source => due.delete(source))
         this.#endRead()
-        if (due.size === 0 && !this.#isOver) await new Promise<void>(resolve => (this.#resume = resolve))
-        if (!this.#isOver && firstOf(due).isShared) await this.#untilMayRead(firstOf(due))
-      } while (!this.#isOver)
+        if (due.size === 0 && !this.#hasEnded) {
+          await new Promise<void>(resolve => {
+            this.#resume = resolve
+          })
+        }
+        if (!this.#hasEnded && firstOf(due).isShared) await this.#untilMayRead(firstOf(due))
+      } while (!this.#hasEnded)
     } finally {
       this.#endRead()
       for (const exit of exits) exit()
     }
   }
 
-  /** Resolves early if the wait is over. */
+  /** Resolves early if the wait ends. */
   #untilMayRead({ cache, name }: Source): Promise<void> {
     return new Promise(resolve => {
       this.#resume = resolve
@@ -203,7 +211,7 @@ export class Waiters {
     return this.#waits.get(client)?.heldBytes ?? 0
   }
 
-  /** Tells all servers that this key may have something new. */
+  /** Notifies all servers that this key may have new items. */
   hint(name: Buffer): void {
     this.#hints.send(name)
   }

@@ -1,8 +1,9 @@
 /**
- * Counts the subscribers of all servers of a cache, for `PUBSUB`. Socket.IO finds out this way how many answers to expect.
+ * Counts the subscribers of all servers of a cache, for `PUBSUB`. Socket.IO uses that to learn how many responses to
+ * expect.
  *
- * Nobody keeps a list of all subscribers. A process listens for questions while it has some, and sends its counts to a
- * topic that only the asking process listens to.
+ * There is no global list of subscribers, so each count is a scatter-gather. A process with subscribers listens for
+ * requests (`Question`), and publishes its counts on a topic that only the requester subscribes to.
  */
 import { clearInterval, setInterval } from 'node:timers'
 import type { Mesh, Topic } from '../../../index.ts'
@@ -11,14 +12,14 @@ import { Refusal } from '../replies.ts'
 import type { SubscriptionKind } from '../session.ts'
 
 const QUESTIONS = 'cachemesh/redis pubsub'
-/** A process that has not answered by then is left out. One that has ended is left out at the next check. */
+/** A process that has not answered within this time is left out. One that has exited is left out at the next check. */
 const WAIT_MS_MAX = 2_000
 const CHECK_EVERY_MS = 20
-/** The names in one answer. They must fit into a message, where a character takes up to two bytes. */
+/** Maximum size of the names in one answer. They must fit into a message, where a character takes up to two bytes. */
 const ANSWER_BYTES_MAX = 7 * 1024 ** 2
 const NAME_OVERHEAD_BYTES = 8
 
-/** Asks for the given names, for those that match a pattern, or for all. Names are in Latin-1. */
+/** Requests the counts of the given names, of those that match a pattern, or of all. Names are in Latin-1. */
 export interface Question {
   readonly cache: string
   readonly kind: SubscriptionKind
@@ -51,11 +52,11 @@ export class Census {
   readonly #mesh: Mesh
   readonly #questions: Topic<readonly [id: number, question: Question]>
   readonly #servers = new Set<Counted>()
-  /** The open questions of this process. A client has one at most. */
+  /** The pending requests of this process, by id. Each client has at most one. */
   readonly #open = new Map<number, (member: string, counts: Counts | null) => void>()
   #lastId = 0
   #stopAnswering: (() => void) | undefined
-  #hearsAnswers = false
+  #isListeningForAnswers = false
 
   constructor(mesh: Mesh) {
     this.#mesh = mesh
@@ -79,14 +80,14 @@ export class Census {
 
   async count(question: Question): Promise<Counts> {
     const total = this.#countHere(question)
-    for (const counts of await this.#askOthers(question)) {
+    for (const counts of await this.#requestCounts(question)) {
       if (counts === null) throw new Refusal('ERR a server has too many channels to list. Ask with a pattern.')
       for (const [name, count] of counts) addTo(total, name, count)
     }
     return total
   }
 
-  async #askOthers(question: Question): Promise<(Counts | null)[]> {
+  async #requestCounts(question: Question): Promise<(Counts | null)[]> {
     const awaited = new Set(this.#others())
     if (awaited.size === 0) return []
     this.#listenForAnswers()
@@ -110,9 +111,9 @@ export class Census {
   }
 
   #listenForAnswers(): void {
-    if (this.#hearsAnswers) return
+    if (this.#isListeningForAnswers) return
     this.#answersTo(this.#mesh.id).on(([id, counts], from) => this.#open.get(id)?.(from.id, counts))
-    this.#hearsAnswers = true
+    this.#isListeningForAnswers = true
   }
 
   #others(): string[] {

@@ -1,6 +1,6 @@
 /**
- * Carries the messages of channels. All servers of a cache share one topic of the mesh, so a message reaches the clients of
- * each server. A server listens to it only while one of its clients has subscribed.
+ * Delivers Pub/Sub messages. All servers of a cache share one topic of the mesh, so a message reaches the clients of
+ * each server. A server subscribes to the topic only while one of its clients has a subscription.
  *
  * With Redis, a subscriber misses messages only if its connection breaks, and libraries rely on that. So a subscriber that
  * may have missed one is disconnected.
@@ -15,19 +15,19 @@ import { LargeMessage, memoryOf, type Protocol, Push, type Reply, Written } from
 import { hasSubscribed, type Session, SUBSCRIPTION_KINDS, type SubscriptionKind } from '../session.ts'
 import type { Census, Counts, Question } from './census.ts'
 
-/** After so many bytes, publishers wait until the topic has sent them. Otherwise it would drop the rest of a burst. */
+/** After this many bytes, publishers wait for the topic to flush. Otherwise it would drop the rest of a burst. */
 const FLUSH_EVERY_BYTES = 1024 ** 2
 const MESSAGE_OVERHEAD_BYTES = 128
-/** While so many bytes of messages wait, they get more time in each turn, and the publishers of this server wait. */
+/** With this many bytes undelivered, delivery gets up to `HURRY_MS_MAX` per turn, and local publishers wait. */
 const HURRY_BYTES = 8 * 1024 ** 2
 const HURRY_MS_MAX = 100
-/** More messages are dropped and their subscribers disconnected, because other processes go on publishing. */
+/** Beyond this, messages are dropped and their subscribers disconnected, because remote publishers cannot be paused. */
 const WAITING_BYTES_MAX = 32 * 1024 ** 2
 
 /** The name of the channel, and the text. A message of `SPUBLISH` says so. */
 export type ChannelMessage = readonly [channel: Uint8Array, text: Uint8Array, kind?: 'shard' | undefined]
 
-type Heard = readonly [channel: Buffer, text: Buffer, kind?: 'shard' | undefined]
+type Received = readonly [channel: Buffer, text: Buffer, kind?: 'shard' | undefined]
 type Copy = readonly [client: Session, pattern?: string]
 
 export class Channels {
@@ -37,16 +37,16 @@ export class Channels {
   readonly #census: Census
   /** The clients with any subscription. */
   readonly #clients = new Set<Session>()
-  /** The clients by name, and those with a pattern. So a message does not look at all other clients. */
+  /** Indexes of the clients by name, and of those with a pattern, so that delivery does not scan all clients. */
   readonly #byName: Record<SubscriptionKind, Map<string, Set<Session>>> = {
     channels: new Map(),
     shardChannels: new Map(),
     patterns: new Map()
   }
   readonly #withPatterns = new Set<Session>()
-  readonly #arrived: Heard[] = []
-  /** Older messages, the oldest last. `shift` would move all items of a long list. */
-  #due: Heard[] = []
+  readonly #arrived: Received[] = []
+  /** With `#arrived`, a queue of two stacks; the oldest message is last here. `shift` is slow on a long array. */
+  #due: Received[] = []
   readonly #turns = new Turns()
   #turnStartMs = 0
   #waitingBytes = 0
@@ -62,8 +62,8 @@ export class Channels {
     this.#census = census
   }
 
-  /** Returns how often the clients of this server get the message, as a node of Redis Cluster does. */
-  publish(message: Heard): number | Promise<number> {
+  /** Returns the number of deliveries to clients of this server only, as a node of Redis Cluster does. */
+  publish(message: Received): number | Promise<number> {
     const [channel, text] = message
     checkName(channel)
     if (this.#flushing !== undefined) return this.#flushing.then(() => this.publish(message))
@@ -75,16 +75,16 @@ export class Channels {
 
   async #flush(): Promise<void> {
     await this.#topic.flush()
-    // Later messages of other processes must not hold the publishers for ever.
-    const heardBytes = this.#deliveredBytes + this.#waitingBytes
-    while (this.#waitingBytes >= HURRY_BYTES && this.#deliveredBytes < heardBytes) await nextTurn()
+    // Wait only for the messages received so far. Otherwise remote publishers could block the local ones for ever.
+    const receivedBytes = this.#deliveredBytes + this.#waitingBytes
+    while (this.#waitingBytes >= HURRY_BYTES && this.#deliveredBytes < receivedBytes) await nextTurn()
     this.#bytesSinceFlush = 0
     this.#flushing = undefined
   }
 
   /**
-   * The client has other subscriptions now, or has disconnected. Its commands may still run after that.
-   * `changed` has at least the names that it has subscribed to or unsubscribed from.
+   * Updates the indexes after a client has changed its subscriptions, or has disconnected. Its commands may still run
+   * after a disconnect. `changed` includes all names that it has subscribed to or unsubscribed from.
    */
   update(client: Session, changed: readonly string[]): void {
     const isConnected = client.databases.clients.has(client)
@@ -115,7 +115,7 @@ export class Channels {
   #listen(): void {
     const topic = this.#topic
     this.#stops.push(
-      topic.on(([channel, text, kind]) => this.#hear([Buffer.from(channel), Buffer.from(text), kind])),
+      topic.on(([channel, text, kind]) => this.#receive([Buffer.from(channel), Buffer.from(text), kind])),
       topic.onGap(() => {
         for (const client of this.#clients) client.cutOff('gap')
       }),
@@ -127,14 +127,17 @@ export class Channels {
     this.announcing = announcing
   }
 
-  /** Thousands of messages may come in one turn, and each may have hundreds of clients. */
-  async #hear(message: Heard): Promise<void> {
+  /**
+   * Queues a message, and delivers the queue in time slices. Thousands of messages may arrive in one turn, and each may
+   * have hundreds of subscribers.
+   */
+  async #receive(message: Received): Promise<void> {
     if (this.#waitingBytes >= WAITING_BYTES_MAX) {
       for (const [client] of this.#copiesOf(message)) client.cutOff('burst')
       return
     }
     const isDelivering = this.#waitingBytes > 0
-    this.#waitingBytes += memoryOfHeard(message)
+    this.#waitingBytes += memoryOfMessage(message)
     this.#arrived.push(message)
     if (isDelivering) return
     while (this.#waitingBytes > 0) {
@@ -144,16 +147,16 @@ export class Channels {
         this.#turnStartMs = performance.now()
       }
       if (this.#due.length === 0) this.#due = this.#arrived.splice(0).reverse()
-      const first = this.#due.pop() as Heard
-      const bytes = memoryOfHeard(first)
+      const first = this.#due.pop() as Received
+      const bytes = memoryOfMessage(first)
       this.#waitingBytes -= bytes
       this.#deliveredBytes += bytes
       this.#deliver(first)
     }
   }
 
-  /** Each form of a message is written once. Writing it for each of some hundred clients would hold up the process. */
-  #deliver(message: Heard): void {
+  /** Encodes a message once for each protocol and pattern. Encoding it for each of hundreds of clients would block. */
+  #deliver(message: Received): void {
     const forms = { 2: new Map<string | undefined, Reply>(), 3: new Map<string | undefined, Reply>() }
     for (const [client, pattern] of this.#copiesOf(message)) {
       let form = forms[client.protocol].get(pattern)
@@ -175,7 +178,7 @@ export class Channels {
   }
 
   /** A client gets a message once for its channel, and once for each pattern. No pattern matches a shard channel. */
-  #copiesOf([channel, , kind]: Heard): Copy[] {
+  #copiesOf([channel, , kind]: Received): Copy[] {
     const clients = this.#byName[kind === 'shard' ? 'shardChannels' : 'channels'].get(channel.toString('latin1'))
     const copies = [...(clients ?? [])].map((client): Copy => [client])
     if (kind === 'shard') return copies
@@ -186,13 +189,13 @@ export class Channels {
 }
 
 /** The message as a client gets it through this pattern, or through its channel. */
-function formOf([channel, text, kind]: Heard, pattern: string | undefined, protocol: Protocol): Reply {
+function formOf([channel, text, kind]: Received, pattern: string | undefined, protocol: Protocol): Reply {
   const word = kind === 'shard' ? 'smessage' : 'message'
   const names = pattern === undefined ? [word, channel] : ['pmessage', Buffer.from(pattern, 'latin1'), channel]
   if (text.length >= PIECE_BYTES) return new LargeMessage(names, text, protocol)
   return new Written(new Push([[...names, text]]), protocol)
 }
 
-function memoryOfHeard([channel, text]: Heard): number {
+function memoryOfMessage([channel, text]: Received): number {
   return memoryOf([channel, text])
 }

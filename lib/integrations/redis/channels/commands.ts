@@ -3,9 +3,11 @@ import { checkName, matcherOf } from '../glob.ts'
 import { Push, Refusal, type Reply, Unsupported } from '../replies.ts'
 import { type Answer, type Request, type Session, type SubscriptionKind, wordOf } from '../session.ts'
 
-/** The names that one client may have. Each message is compared with all patterns. */
+/**
+ * Maximum number of subscriptions per client. Patterns get fewer, because each message is matched against all of them.
+ */
 const NAMES_MAX = { channels: 2 ** 16, shardChannels: 2 ** 16, patterns: 1_024 } as const
-/** All patterns of one client together. Each byte takes some microseconds to prepare. */
+/** Maximum total size of one client's patterns. Each byte takes some microseconds to compile. */
 const PATTERNS_BYTES_MAX = 16 * 1024
 
 /** `PUBLISH` and `SPUBLISH`. */

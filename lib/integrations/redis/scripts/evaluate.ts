@@ -22,7 +22,7 @@ export async function evaluate(session: Session, [command, source, count, ...res
   const keys = rest.slice(0, keyCount)
   const given = rest.slice(keyCount)
   const [key] = keys
-  // A script gets a refusal as a value of Lua, and may ignore it.
+  // A script receives an error as a Lua value and may ignore it, so unsupported commands are logged here.
   const reported = (reply: Reply) => session.reported(reply)
   const interpret = (call: CallCommand) =>
     scripts.run(script, keys, given, words => {
@@ -36,7 +36,9 @@ export async function evaluate(session: Session, [command, source, count, ...res
   )
 }
 
-/** ShareDB publishes in this way. A script with a key must not, because a conflict makes it run again. */
+/**
+ * A script without keys may publish, as ShareDB's do. One with a key must not, because it is rerun after a conflict.
+ */
 function callWithoutKeys(session: Session, request: Request): Answer {
   const word = wordOf(request[0])
   if (word === 'PUBLISH' || word === 'SPUBLISH') return session.execute(request)

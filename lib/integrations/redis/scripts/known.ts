@@ -1,6 +1,7 @@
 /**
- * The scripts that common libraries send for locks, counters and rate limits, as functions. So these libraries need no
- * interpreter, and no thread. A script is known by the hash of its words, however it is indented.
+ * Native implementations of the scripts that common libraries send for locks, counters and rate limits. These libraries
+ * then need neither the Lua interpreter nor its thread. A script is recognized by the hash of its normalized source, so
+ * indentation and comments do not matter.
  */
 import { createHash } from 'node:crypto'
 import type { RunCommand } from '../../../index.ts'
@@ -15,7 +16,7 @@ const acquire: KnownScript = (run, [token = '', ms = '']) => (run('SET', token, 
 
 const extendTo: KnownScript = (run, [token, ms = '']) => (isHeld(run, token) ? run('PEXPIRE', ms) : 0)
 
-/** The new time begins when the old one expires, or now. A lock without an expiry keeps none. */
+/** Adds to the remaining TTL of a lock, or replaces it if `fromNow` is set. A lock without a TTL is left unchanged. */
 const extendBy: KnownScript = (run, [token, ms, fromNow = '0']) => {
   const leftMs = isHeld(run, token) ? run('PTTL') : -1
   if (leftMs < 0) return 0

@@ -3,11 +3,13 @@
  * another one. This file imports nothing, because the thread of the scripts should start soon.
  */
 
-/** Tables in tables. A table may contain itself, and each one takes two places of the stack. */
+/**
+ * Maximum nesting of tables in a result. A table may contain itself, and each level takes two slots of the Lua stack.
+ */
 const DEPTH_MAX = 8
 /**
- * An error or a status becomes a string. One string far beyond the memory of the thread would terminate the whole
- * process.
+ * Errors and statuses are truncated to this size before they become strings. One string far beyond the thread's memory
+ * limit would terminate the whole process.
  */
 const MESSAGE_BYTES_MAX = 4_096
 

@@ -2,8 +2,8 @@
  * The program of the thread that runs scripts. `script-thread.ts` starts it at the first script, and stops it.
  * The build puts the interpreter into this file.
  *
- * Lua strings are byte arrays, and `resourceLimits` counts none of them. So they are counted here: all that one script
- * makes, even if it needs them no more.
+ * Lua strings are byte arrays, which `resourceLimits` does not count. This file therefore counts every byte that a
+ * script allocates, including those that are already garbage.
  */
 import { runInThisContext } from 'node:vm'
 import { type MessagePort, parentPort, receiveMessageOnPort, workerData } from 'node:worker_threads'
@@ -20,7 +20,7 @@ export interface ThreadData {
 }
 
 const TEXT_BYTES_MAX = 48 * 1024 ** 2
-/** Far above the limit of the server, because the time of a blocked application counts here. */
+/** Far above the server's limit, because this one also counts the time in which the application is blocked. */
 const DENO_MS_MAX = 5_000
 
 const port = parentPort as NonNullable<typeof parentPort>
@@ -50,7 +50,7 @@ function countByteArrays(): void {
 function call(words: readonly Uint8Array[]): LuaValue {
   const before = Atomics.load(signal, 0)
   port.postMessage({ call: words.map(exact) } satisfies ThreadMessage)
-  // The `notify` of the reply before may come only now.
+  // A loop, because a late `notify` for the previous reply may wake this thread too early.
   while (Atomics.load(signal, 0) === before) Atomics.wait(signal, 0, before)
   const reply: LuaValue = receiveMessageOnPort(replies)?.message
   count(bytesIn(reply))
@@ -62,7 +62,7 @@ function bytesIn(value: LuaValue): number {
   return Array.isArray(value) ? value.reduce((sum, part) => sum + bytesIn(part), 0) : 0
 }
 
-/** A part of an array would take all of it to the other thread. */
+/** Copies a view, because `postMessage` would clone its whole underlying buffer. */
 function exact(bytes: Uint8Array): Uint8Array {
   return new Uint8Array(bytes)
 }
@@ -77,14 +77,14 @@ function withDeadline(work: () => LuaValue): LuaValue {
 function run(fengari: Fengari, script: LuaScript): LuaValue {
   textBytes = 0
   const result = withDeadline(() => runScript(fengari, script, call))
-  // The script may have caught the error. This one terminates the thread, so the server drops the changes.
+  // The script may have caught the memory error. Throwing it again ends the thread, so the server discards the changes.
   count(0)
   return result
 }
 
 countByteArrays()
-// The interpreter keeps `Uint8Array` when it loads, so it must load after the counting has begun. The package is CommonJS,
-// which has no `await` outside of functions.
+// The interpreter captures `Uint8Array` when it loads, so it must load after `countByteArrays`. The package is
+// CommonJS, which has no top-level `await`.
 import('fengari').then(({ default: fengari }) => {
   port.on('message', (script: LuaScript) => port.postMessage({ result: run(fengari, script) } satisfies ThreadMessage))
   port.postMessage('ready' satisfies ThreadMessage)

@@ -46,7 +46,7 @@ export class ScriptThread {
     if (this.#waiting >= WAITING_MAX) throw new Unsupported('TRYAGAIN too many scripts are waiting at this server')
     this.#waiting++
     const turn = this.#last.then(() => this.#run(script, call))
-    // The caller of this turn gets its error. The next turn only waits for its end.
+    // The caller of this script gets its error. The next script only waits for it to settle.
     this.#last = turn.catch(() => {})
     try {
       return replyOf(await turn)
@@ -58,7 +58,8 @@ export class ScriptThread {
   async close(): Promise<void> {
     this.#isClosed = true
     this.#stop(new Refusal(CLOSED))
-    // A thread that has not started need not be stopped. The script that wanted it has got the error.
+    // If the thread has failed to start, there is nothing to stop, and the script that needed it has received the
+    // error.
     const started = await this.#worker?.catch(() => undefined)
     await started?.worker.terminate()
   }
@@ -107,7 +108,7 @@ async function startWorker(signal: Int32Array): Promise<Started> {
     env: { FENGARICONF: '{"LUA_COMPAT_FLOATSTRING":true}' }
   })
   worker.unref()
-  // An idle thread has nobody who listens.
+  // An idle thread has no other error listener, and an unhandled 'error' event would terminate the process.
   worker.on('error', () => {})
   await once(worker, 'message')
   return { worker, replies: port1 }
@@ -119,7 +120,7 @@ function reasonOf(error: NodeJS.ErrnoException): Refusal {
   return new Unsupported(`ERR ${EXITED}: ${error.message}`, EXITED)
 }
 
-/** A part of an array would take all of it to the other thread. */
+/** Copies a view, because `postMessage` would clone its whole underlying buffer. */
 function exact(bytes: Uint8Array): Uint8Array {
   return new Uint8Array(bytes)
 }
@@ -139,7 +140,7 @@ function luaOf(given: Reply): LuaValue {
 }
 
 function replyOf(value: LuaValue): Reply {
-  // Redis gives this reply for all that is no number of 64 bits.
+  // Redis replies with this value for any number that does not fit into 64 bits.
   if (typeof value === 'number') return Math.abs(value) < 2 ** 63 ? value : -(2n ** 63n)
   if (value === null || value instanceof Uint8Array) return value
   if ('ok' in value) return new Status(value.ok)
