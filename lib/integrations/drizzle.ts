@@ -10,11 +10,13 @@
  *
  *   1. UPDATE begins ─ its tag is invalidated ─ SELECT reads the old row ─ the UPDATE is committed.
  *
- * So for a while after a change, results of its tables are not stored (`commitWithin`). A slow query outlasts that:
+ * To prevent this, results of a table are not stored for a while after it has changed (`commitWithin`). A slow query
+ * can outlast that window:
  *
  *   2. SELECT begins ─ UPDATE ─ `commitWithin` is over ─ the SELECT completes with the old row.
  *
- * So each change also leaves an id. A result is stored only if no id has come since its query began.
+ * Each change therefore also stores a random id. A result is stored only if no new id has appeared since its query
+ * began.
  */
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { randomUUID } from 'node:crypto'
@@ -50,7 +52,9 @@ const ID_TTL = '1h'
 /** For each table of a query: true while a change may wait for its commit, and the id of its last change. */
 type Marks = readonly (true | string | undefined)[]
 
-/** Drizzle does not tell `put` which `get` came before it. But both run in the async context of their query. */
+/**
+ * Carries state from `get` to `put`. Drizzle does not link the two calls, but both run in the query's async context.
+ */
 const queries = new AsyncLocalStorage<{ readonly resultKey: string; readonly marks: Marks }>()
 
 /**
@@ -109,7 +113,8 @@ export function drizzleCache(mesh: Mesh, options: DrizzleOptions): DrizzleCache 
       const tags = tables.map(tagOf)
       const query = queries.getStore()
       const before = query?.resultKey === resultKey ? query.marks : undefined
-      // Such a result is not stored, so its query need not wait for the mesh a second time.
+      // The query began during a change, so its result is not stored. Returning here saves it a second wait for the
+      // mesh.
       if (before?.includes(true)) return
       // If a tag is invalidated while this runs, the mesh does not store the result either.
       const load = async ({ store }: LoadContext): Promise<unknown> => {
@@ -166,7 +171,7 @@ function namesOf(table: Table): string[] {
   return schema === undefined ? [name] : [name, `${schema}.${name}`]
 }
 
-/** Drizzle has taken these options from Redis. The others of them have no meaning here. */
+/** Drizzle's cache config copies the options of Redis's `SET`. Only those for the expiry apply here. */
 function ttlOf({ ex, px, exat, pxat }: NonNullable<Config> = {}): Duration | 'forever' | undefined {
   if (px !== undefined) return exactTtl(px)
   if (ex !== undefined) return exactTtl(ex * 1_000)
@@ -185,7 +190,7 @@ function dataOf(result: unknown): unknown {
 }
 
 function rowOf(row: unknown): unknown {
-  // This tells a list from an object with a column of that name.
+  // A non-enumerable `length` distinguishes an array-like row from a row with a column named 'length'.
   const isList = Object.getOwnPropertyDescriptor(row ?? {}, 'length')?.enumerable === false
   return isList ? Array.from(row as ArrayLike<unknown>) : row
 }

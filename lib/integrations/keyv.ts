@@ -17,7 +17,7 @@ import { exactTtl } from './shared/exact-ttl.ts'
 import { shortKey } from './shared/short-key.ts'
 import { briefRead, briefWrite } from './shared/waiting.ts'
 
-/** The namespace is a part of its own. So `clear` of 'a' cannot reach the namespace 'a:b'. */
+/** The namespace is a separate part of the key, so that `clear` of 'a' does not affect the namespace 'a:b'. */
 type StoreKey = readonly [namespace: string, key: string]
 type OriginOption = 'load' | 'loadMany' | 'writer' | 'writerTimeout' | 'writeBehind' | 'keyFilter'
 
@@ -65,7 +65,7 @@ export class KeyvStore extends EventEmitter<{ error: [unknown] }> {
     this.#cache = cache
   }
 
-  /** Only Keyv 6 asks for this. So the store knows which results `deleteMany` must have. */
+  /** Only Keyv 6 reads this property. The store uses that to detect which result `deleteMany` must return. */
   get capabilities(): object {
     this.#isForKeyv6 = true
     return {}
@@ -109,7 +109,9 @@ export class KeyvStore extends EventEmitter<{ error: [unknown] }> {
     return this.#cache.delete(this.#keyOf(key))
   }
 
-  /** Keyv 6 wants a result for each key, although the type of Keyv 5 says boolean. Keyv 5 wants to know if all had a value. */
+  /**
+   * Keyv 6 expects a result for each key. Keyv 5, whose type is used here, expects one boolean: whether all existed.
+   */
   async deleteMany(keys: string[]): Promise<boolean> {
     const deleted = await this.#cache.deleteMany(keys.map(this.#keyOf))
     return this.#isForKeyv6 ? (deleted as unknown as boolean) : deleted.every(Boolean)

@@ -11,7 +11,7 @@
  * function, once at a time in each process.
  */
 import { EventEmitter } from 'node:events'
-// Nest knows a provider by its class, so types alone would not do.
+// Nest identifies a provider by its class, so this must be a value import.
 import { CACHE_MANAGER, Cache } from '@nestjs/cache-manager'
 import { type DynamicModule, type FactoryProvider, Inject, type ModuleMetadata } from '@nestjs/common'
 import {
@@ -144,8 +144,8 @@ interface WrapOptions {
 }
 
 /**
- * A failure is not remembered, and a function may take its time. Functions have no limit, because one may wait for
- * another one of the same cache.
+ * Matches the behaviour of cache-manager: failures are not cached, and a function may run for long. Concurrency is
+ * practically unlimited, because one function may wait for another one of the same cache.
  */
 const LIKE_CACHE_MANAGER = { errorBackoff: 0, loadTimeout: '1m', loadConcurrency: 1_000_000 } as const
 
@@ -224,7 +224,7 @@ export class MeshCacheManager implements Cache {
     return raw === true ? { value, expires: endOf(entry ?? (await this.#entry(key))) } : value
   }) as Cache['wrap']
 
-  /** The caller whose function has run gets its result in any case, and the error itself. */
+  /** The caller whose own function has run gets its result or its original error, even if the mesh then fails. */
   async #load(key: string, fn: () => unknown, { ttl }: WrapOptions): Promise<unknown> {
     let own: Promise<unknown> | undefined
     const load = ({ store }: LoadContext): Promise<unknown> => {
@@ -238,7 +238,7 @@ export class MeshCacheManager implements Cache {
     try {
       return await this.#cache.getOrSet(shortKey(key), load)
     } catch (error) {
-      // An error of another class is an expected error of the function.
+      // An error that is not a `MeshError` is an expected error of the function.
       const isFinal = !isMeshError(error) || FINAL.some(code => error.code === code)
       if (!isFinal) this.#events.emit('get', { key, error })
       if (own === undefined && isFinal) throw thrownElsewhere(error as Error)
@@ -247,7 +247,7 @@ export class MeshCacheManager implements Cache {
     }
   }
 
-  /** Callers that the mesh does not answer share this call, so that the origin is not flooded. */
+  /** Registers the running function, so that callers share it while the mesh fails, and do not flood the origin. */
   #run(key: string, fn: () => unknown): Promise<unknown> {
     const run = (async () => fn())()
     this.#running.set(key, run)
@@ -264,7 +264,7 @@ export class MeshCacheManager implements Cache {
     const load = async (): Promise<true> => {
       try {
         const value = await fn()
-        // If the value has changed or was deleted meanwhile, it stays so.
+        // Compare-and-set, so that a write or delete made in the meantime wins.
         await this.#cache.compareAndSet(shortKey(key), version, value, { ttl: this.#ttlOf(ttl, value) })
         this.#events.emit('refresh', { key, value })
         return true
@@ -320,7 +320,7 @@ export class MeshCacheManager implements Cache {
 
   async #write<T>(event: string, about: Written | undefined, result: T, write: () => Promise<unknown>): Promise<T> {
     try {
-      // A function that runs now may have read the old row, so no later caller may share it.
+      // A function in flight may have read the old row, so callers after this write must not share it.
       for (const key of about === undefined ? this.#running.keys() : keysIn(about)) this.#running.delete(key)
       await write()
       this.#events.emit(event, about)

@@ -7,9 +7,9 @@
  *
  * Nothing is counted a second time. Each scrape reads the metrics that the mesh has in any case.
  *
- * Processes that share a port answer in turns. If each reported only its own metrics, every counter would jump. With
- * `all` each of them answers for all, and the label `member` tells them apart. So a counter of a member never falls: a
- * member that does not answer in time has a gap, and goes on from its last value.
+ * Processes that share a port take turns in answering scrapes. If each reported only its own metrics, every counter
+ * would jump. With `all`, each of them reports for all members, distinguished by the label `member`. A member's counter
+ * then never falls: if the member does not answer in time, its series has a gap.
  */
 import { createRequire } from 'node:module'
 import type { Duration, MemberStats, Mesh } from '../index.ts'
@@ -74,7 +74,7 @@ export function collectMetrics(mesh: Mesh, register: MetricsRegistry, options: M
   const scrape = oncePerTurn(async () => (options.all ? scrapeOfAll(mesh, options) : ownScrape(mesh)))
   const metrics = metricsOf(mesh).map(metric => {
     const get = async () => ({
-      ...told(metric, register),
+      ...descriptorOf(metric, register),
       // With `all`, each worker reports the same metrics.
       aggregator: WORST[metric.name] ?? (options.all ? 'max' : 'sum'),
       values: metric.samples(await scrape()).map(sample => sampleOf(metric, sample))
@@ -183,7 +183,7 @@ function samplesFrom(metric: Metric): ScrapedMetric['samples'] {
 }
 
 /** In the OpenMetrics format, `prom-client` adds `_total` by itself. */
-function told({ name, help, type }: ScrapedMetric, { contentType }: MetricsRegistry) {
+function descriptorOf({ name, help, type }: ScrapedMetric, { contentType }: MetricsRegistry) {
   const isOpenMetrics = contentType.startsWith('application/openmetrics-text')
   return { name: isOpenMetrics && type === 'counter' ? name.replace(/_total$/, '') : name, help, type }
 }
@@ -192,7 +192,7 @@ function sampleOf({ name }: ScrapedMetric, { labels, value, suffix }: Sample) {
   return suffix === undefined ? { labels, value } : { labels, value, metricName: `${name}${suffix}` }
 }
 
-/** `prom-client` asks for all metrics in one turn. So they come from one moment, and the metrics are collected once. */
+/** `prom-client` reads all metrics in one turn. Caching the result for that turn gives one consistent scrape. */
 function oncePerTurn<T>(read: () => T): () => T {
   let last: { readonly value: T } | undefined
   return () => {

@@ -51,7 +51,9 @@ interface StoredSession {
 
 type CreateSession = (request: object, stored: object) => StoredSession & { readonly id: string }
 
-/** The sessions that `express-session` has read or saved, with their ids and their `originalMaxAge` then. */
+/**
+ * The sessions that `express-session` has read or saved, with the id and `originalMaxAge` that they had at that time.
+ */
 const onceStored = new WeakMap<object, { readonly id: string; readonly maxAgeMs: number }>()
 
 /**
@@ -83,8 +85,8 @@ export function sessionStore<Base extends EventEmitter>(
   const sessions = mesh.cache<Json>(name, { ttl, backups: 1, backupAcks: 1, near: false, regions: 'copy' })
 
   /**
-   * Nearly every request extends its session, so no response waits for that or fails with it. If the new time is lost,
-   * the session expires as the previous request has set it.
+   * Extends a session in the background, because nearly every request does so. If the write is lost, the session keeps
+   * the expiry that the previous request has set.
    */
   function extend(id: string, lifetime: Duration | 'forever'): void {
     sessions
@@ -105,7 +107,7 @@ export function sessionStore<Base extends EventEmitter>(
         else if (onceStored.get(session)?.id === id) await replaceIfThere(sessions, id, session).catch(unlessWritten)
         else {
           await sessions.set(id, JSON.stringify(session), { ttl: lifetime }).catch(unlessWritten)
-          // Its request may save it again, after a logout.
+          // The same request may save the session again after a logout, and that save must not restore it.
           if ('id' in session && session.id === id) noteStored(id, session)
         }
       }),
@@ -115,10 +117,15 @@ export function sessionStore<Base extends EventEmitter>(
         const lifetime = lifetimeOf(session, ttl)
         // Most saves change only the expiry. A backup may answer this read, whereas `update` waits for the primary.
         const stored = ofGeneration(id, generation, await sessions.get(id))
-        // A write would win over an earlier logout in another region, or behind a split. A later expiry does not.
+        // If only the expiry has changed, extend it. A full write would override an earlier logout in another region or
+        // on the other side of a split, and an extension does not.
         if (lifetime !== 0 && contentOf(stored) === contentOf(parse(text))) return extend(id, lifetime)
+        const replace = (json: Json | undefined): string => {
+          ofGeneration(id, generation, json)
+          return text
+        }
         const options = lifetime === 0 ? { expiresAt: 0 } : { ttl: lifetime }
-        await sessions.update(id, json => ofGeneration(id, generation, json) && text, options).catch(unlessWritten)
+        await sessions.update(id, replace, options).catch(unlessWritten)
       }),
     destroy: (id, callback) => answer(callback, () => sessions.delete(id)),
     touch: (id, session, callback) =>
@@ -141,7 +148,10 @@ export function sessionStore<Base extends EventEmitter>(
   return Object.assign(notingRestored(new (Store as new () => Base)()), store)
 }
 
-/** `express-session` makes each session that it has read with `createSession`. It saves new ones with the same `set`. */
+/**
+ * Wraps `createSession`, which `express-session` calls for each session that it has read. `set` can then distinguish a
+ * restored session from a new one.
+ */
 function notingRestored<Base extends object>(base: Base & { createSession?: CreateSession }): Base {
   const create = base.createSession?.bind(base)
   if (create === undefined) return base
@@ -210,7 +220,7 @@ function ofGeneration(id: string, generation: string, json: Json | undefined): S
   throw Object.assign(new Error('The session was destroyed or regenerated meanwhile.'), { code: 'ENOENT' })
 }
 
-/** `touch` changes only the time of the stored string, so the cookie in it may be older. */
+/** `touch` changes only the TTL of the stored string, so the cookie's expiry is taken from the entry. */
 function withExpiry(session: StoredSession, expiresAt: number): StoredSession {
   if (session.cookie?.expires) session.cookie.expires = new Date(expiresAt).toISOString()
   return session

@@ -105,7 +105,7 @@ class MeshAdapter extends ClusterAdapter implements LocalNamespace {
     this.onMessage(message)
   }
 
-  /** After `socket.disconnect()` a client would stay away. It reconnects by itself only if it loses its transport. */
+  /** Closes the transports, which makes clients reconnect. After `socket.disconnect()`, they would not. */
   closeTransports(): void {
     for (const socket of this.#namespace.sockets.values()) socket.conn.close()
   }

@@ -70,14 +70,14 @@ export default function meshDriver(options: MeshDriverOptions): Driver {
     })
     return opening
   }
-  const tell = async (event: WatchEvent, key: string) => {
+  const notify = async (event: WatchEvent, key: string) => {
     if (options.watch) (await open()).changes.publish([event, shortKey(key)])
   }
   const reading = { timeout: options.readTimeout }
   const getItem = async (key: string) => textOf(await (await open()).items.get(shortKey(key), reading))
   const setItem = async (key: string, value: unknown, lifetime?: Lifetime) => {
     await (await open()).items.set(shortKey(key), value, lifetimeOf(lifetime))
-    await tell('update', key)
+    await notify('update', key)
   }
   const driver: Driver = {
     name: 'cachemesh',
@@ -101,14 +101,14 @@ export default function meshDriver(options: MeshDriverOptions): Driver {
         await items.setMany(given.map(item => [shortKey(item.key), item.value, lifetimeOf(item.options)]))
       } catch (error) {
         if (isMeshError(error, 'ERR_MESH_PARTIAL'))
-          for (const [i, { key }] of given.entries()) if (!error.errors.has(i)) await tell('update', key)
+          for (const [i, { key }] of given.entries()) if (!error.errors.has(i)) await notify('update', key)
         throw error
       }
-      for (const { key } of given) await tell('update', key)
+      for (const { key } of given) await notify('update', key)
     },
     removeItem: async key => {
       await (await open()).items.delete(shortKey(key))
-      await tell('remove', key)
+      await notify('remove', key)
     },
     getMeta: async key => metaOf((await open()).items, key),
     getKeys: async base => {
@@ -124,9 +124,9 @@ export default function meshDriver(options: MeshDriverOptions): Driver {
   }
   // A driver with `watch` must report the changes of this process too, because unstorage then does not.
   if (options.watch)
-    driver.watch = async heard => {
+    driver.watch = async listener => {
       const { changes } = await open()
-      const unwatch = changes.on(change => heard(...change))
+      const unwatch = changes.on(change => listener(...change))
       // From here on, the other processes send their changes to this one.
       await changes.flush()
       return unwatch
@@ -134,7 +134,7 @@ export default function meshDriver(options: MeshDriverOptions): Driver {
   return driver
 }
 
-/** unstorage wants null for a missing item. Its type says string, but raw items may be anything. */
+/** unstorage expects null for a missing item. The declared type is string, but raw items may be anything. */
 function textOf(value: unknown): string | null {
   return (value ?? null) as string | null
 }

@@ -1,10 +1,11 @@
 /**
- * Exceptions of Nest on their way to callers in other processes. The mesh sends no instances of classes, but Nest needs
- * the class to answer with the right status.
+ * Carries Nest's HTTP exceptions to callers in other processes. An error loses its class on the way through the mesh,
+ * but Nest needs the class to respond with the right status.
  *
- * So the loader throws a plain error that has the status and the body in its fields.
+ * The loader therefore throws a plain error with the status and the body as fields, and the caller rebuilds the
+ * exception from them.
  */
-// Nest knows an exception by its class, so types alone would not do.
+// Nest identifies an exception by its class, so this must be a value import.
 import { HttpException } from '@nestjs/common'
 import { isMeshError } from '../../index.ts'
 
@@ -16,9 +17,9 @@ interface PortableException {
 }
 
 const FAILURES_FROM = 500
-/** The mesh cuts longer fields of an error. A longer body is left out, and the message takes its place. */
+/** The mesh truncates longer fields of an error. A longer body is therefore replaced by the message. */
 const BODY_UNITS_MAX = 2_000
-/** It fits into a body, even if each unit needs six in JSON. */
+/** Keeps the message within `BODY_UNITS_MAX`, even if JSON escapes each character as six. */
 const MESSAGE_UNITS_MAX = 300
 
 /** The error that the loader throws in place of an exception. */
@@ -35,12 +36,12 @@ class PortableError extends Error implements PortableException {
   }
 }
 
-/** An error whose fields have all that other callers need. */
+/** Wraps an `HttpException`, so that callers in other processes can rebuild it. */
 export function portable(error: unknown): unknown {
   return error instanceof HttpException ? new PortableError(error) : error
 }
 
-/** What the application has thrown. */
+/** Reverses `portable`. */
 export function original(error: unknown): unknown {
   return error instanceof PortableError ? error.cause : error
 }
@@ -50,7 +51,9 @@ export function isClientError(error: unknown): boolean {
   return error instanceof HttpException && error.getStatus() < FAILURES_FROM
 }
 
-/** The error of a function that has run for another caller. The mesh wraps it, unless it is expected. */
+/**
+ * Restores the error of a function that ran for another caller. The mesh wraps such an error, unless it is expected.
+ */
 export function thrownElsewhere(error: Error): unknown {
   const copy = (isMeshError(error) ? error.cause : error) as (Error & Partial<PortableException>) | undefined
   if (copy?.nestStatus === undefined) return copy ?? error

@@ -1,6 +1,7 @@
 /**
- * The output of `next build`: its id, and the pages in it. Next reads these pages only in its own handler, so each other
- * handler must bring them. This file uses the class of that handler, because the files have no documented form.
+ * Reads the output of `next build`: its id, and its prerendered pages. Only Next's default cache handler reads these
+ * pages, so a custom handler must load them itself. Their file format is undocumented, so this file uses the class of
+ * the default handler.
  *
  * The class is internal to Next. If a version has moved it, a warning says so, and `test/e2e/next` fails.
  */
@@ -9,7 +10,7 @@ import { createRequire } from 'node:module'
 import { join } from 'node:path'
 
 const READER = 'next/dist/server/lib/incremental-cache/file-system-cache'
-/** Next also asks for fetched data and images. The build has none. */
+/** The kinds of entries that a build contains. It has no fetched data and no images. */
 const KINDS = new Set(['APP_PAGE', 'APP_ROUTE', 'PAGES'])
 
 /** The part of `IncrementalCacheValue` of Next that the handler reads. Null stands for a page that does not exist. */

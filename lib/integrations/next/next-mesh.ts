@@ -11,7 +11,9 @@ const WAIT_MS_MAX = 1_000
 /** The options of both caches. Each entry gets a TTL of its own. */
 const STORED = { ttl: 'forever', maxValueBytes: '14mb', regions: 'copy' } as const
 
-/** If the cache refuses the value, the old one must go. Otherwise Next would show it after each new rendering. */
+/**
+ * If the cache rejects the value, the old one is deleted. Otherwise Next would keep serving it after each new render.
+ */
 export async function replace<T>(cache: Cache<T>, key: string, value: T, options: SetOptions): Promise<void> {
   try {
     await cache.set(key, value, options)
@@ -45,7 +47,7 @@ export class NextMesh {
     this.#join = join
   }
 
-  /** The process joins with the first call. After a failure it stays out, because the options are wrong. */
+  /** Joins the mesh at the first call. A failure means that the options are wrong, so it is not retried. */
   joined(): Promise<Joined> {
     this.#joined ??= this.#join().then(joinedOf)
     return this.#joined

@@ -1,5 +1,5 @@
 /**
- * The class for pages, route handlers, `fetch` and images, as cacheHandler of Next wants it. Next makes an object of it
+ * Implements Next's `cacheHandler`, the cache for pages, route handlers, `fetch` and images. Next creates an instance
  * for each request.
  */
 import type { LoadContext } from '../../index.ts'
@@ -16,10 +16,10 @@ import { type Joined, type NextMesh, replace } from './next-mesh.ts'
 import type { Durations, KnownRevalidations } from './revalidations.ts'
 import { nowMs, ttlOf } from './times.ts'
 
-/** Keys whose first `get` a handler remembers. The handler for images lives as long as its process. */
-const ASKED_MAX = 4_096
+/** Maximum number of keys whose first `get` is remembered. The handler for images lives as long as its process. */
+const FIRST_READS_MAX = 4_096
 
-/** `beganAt`: its render has read no data before this time. A page of the build has neither field. */
+/** `beganAt` is a time before the render read any data. A prerendered page has neither field. */
 type MeshResponse = StoredResponse & { readonly beganAt?: number; readonly known?: KnownRevalidations }
 
 interface WriteContext {
@@ -42,18 +42,21 @@ export type ResponseHandler = new (context: BuildContext) => ResponseCache
 export function responseHandler(mesh: NextMesh): ResponseHandler {
   return class implements ResponseCache {
     readonly #build: Build
-    /** Next asks for a key before it renders. A revalidation from then on must invalidate the result. */
-    readonly #askedAt = new Map<string, number>()
-    /** This time counts if Next has asked another handler of the request, or none. */
-    readonly #madeAt = nowMs()
+    /**
+     * When each key was first read. Next reads a key before it renders, so any later revalidation invalidates the
+     * result.
+     */
+    readonly #firstReadAt = new Map<string, number>()
+    /** The fallback for `#firstReadAt`, if Next has read the key through another handler of the request, or not at all. */
+    readonly #createdAt = nowMs()
 
     constructor(context: BuildContext) {
       this.#build = buildOf(context)
     }
 
     async get(key: string, context: ReadContext): Promise<StoredResponse | null> {
-      if (this.#askedAt.size >= ASKED_MAX) this.#askedAt.clear()
-      if (!this.#askedAt.has(key)) this.#askedAt.set(key, nowMs())
+      if (this.#firstReadAt.size >= FIRST_READS_MAX) this.#firstReadAt.clear()
+      if (!this.#firstReadAt.has(key)) this.#firstReadAt.set(key, nowMs())
       const built = this.#build.has(context) ? () => this.#build.page(key, context) : undefined
       const shell = context.isFallback ? await built?.() : undefined
       if (shell?.value?.html === '') return neverOld(shell)
@@ -65,8 +68,8 @@ export function responseHandler(mesh: NextMesh): ResponseHandler {
     async set(key: string, value: ResponseValue, context: WriteContext): Promise<void> {
       const { fetchCache = false, tags = [], cacheControl } = context
       const storedKey = this.#keyOf(key, fetchCache)
-      const beganAt = this.#askedAt.get(key) ?? this.#madeAt
-      this.#askedAt.delete(key)
+      const beganAt = this.#firstReadAt.get(key) ?? this.#createdAt
+      this.#firstReadAt.delete(key)
       const response = { value, lastModified: nowMs(), ...(cacheControl && { cacheControl }) }
       await mesh.attempt(async joined => {
         const known = joined.revalidations.knownSince(tagsOf(value, { tags }), beganAt)
@@ -77,7 +80,8 @@ export function responseHandler(mesh: NextMesh): ResponseHandler {
           { ttl: ttlOf(cacheControl?.expire) }
         )
       })
-      // The new page may be evicted, and that of the build must not come back then. Only `pages/` has the value null.
+      // If the new page is evicted, the prerendered one must not return, so its key is revalidated as a tag (see
+      // `loaderOf`). Only `pages/` has the value null.
       const asRead = { ...context, kind: value?.kind ?? 'PAGES' }
       if (this.#build.has(asRead) && (await this.#build.page(key, asRead)))
         await mesh.attempt(({ revalidations }) => revalidations.add([storedKey]))
@@ -90,14 +94,17 @@ export function responseHandler(mesh: NextMesh): ResponseHandler {
 
     resetRequestCache(): void {}
 
-    /** A page names the scripts of its build, so another build cannot use it. Fetched data has no build. */
+    /**
+     * A page refers to the scripts of its build, so its key includes the build id. Fetched data is shared by all
+     * builds.
+     */
     #keyOf(key: string, isFetched: boolean): string {
       return shortKey(isFetched ? key : `${this.#build.id}:${key}`)
     }
   }
 }
 
-/** Next makes a shell without content during the build only. Later it fails, so such a shell must not get old. */
+/** Next can create an empty shell only during the build, and fails at run time. Such a shell must never go stale. */
 function neverOld(shell: StoredResponse): StoredResponse {
   return { ...shell, lastModified: nowMs(), cacheControl: { revalidate: false, expire: undefined } }
 }
@@ -121,7 +128,10 @@ async function usableResponse(
   return state === 'stale' ? stale(response) : response
 }
 
-/** Until a page is rendered again, the mesh has it from the build. Its key is the tag that says so. */
+/**
+ * Loads a prerendered page into the mesh. Once the page has been rendered again, `set` revalidates its key as a tag,
+ * and the prerendered page is no longer used.
+ */
 function loaderOf({ revalidations }: Joined, key: string, built: ReadBuilt) {
   return async ({ store }: LoadContext): Promise<StoredResponse | undefined> => {
     const page = await built()
@@ -137,8 +147,9 @@ function tagsOf(value: ResponseValue, { tags = [], softTags = [] }: Partial<Read
 }
 
 /**
- * Next uses a stale response once more, and makes a new one in the background. It has no field for that. So a page looks
- * as if it was fresh for a second that has passed, and fetched data looks very old.
+ * Marks a response as stale, so that Next serves it once more and renders a new one in the background. Next has no
+ * field for that, so the times are faked: a page gets a lifetime of one second that has passed, and fetched data a very
+ * old timestamp.
  */
 function stale(response: StoredResponse): StoredResponse {
   if (response.value?.kind === 'FETCH') return { ...response, lastModified: 1 }

@@ -1,14 +1,16 @@
 /**
- * When each tag was last revalidated. A value is outdated if it is older than the revalidation of one of its tags.
+ * Tracks when each tag was last revalidated. A value is outdated if it is older than the revalidation of one of its
+ * tags.
  *
  * The mesh has one record for each revalidated tag, so a process that starts later knows earlier revalidations too.
  *
- * A second cache has the answers for readers, also for tags without a record. Each process keeps near copies of them, so
- * most reads wait for nobody. In one cache, such answers would evict the records, and replace them after a split.
+ * Readers use a second cache of *answers*, which also covers tags without a record. Each process keeps near copies of
+ * the answers, so most reads are local. In a single cache, the answers would evict the records, and overwrite them
+ * after a split.
  *
- * An answer lags behind its record. The lag is long in a split, or in another region. So a render may begin after a
- * revalidation, and still use outdated data. Its result therefore keeps the answers that the render has used. A later
- * revalidation makes that result outdated too.
+ * An answer lags behind its record, for a long time during a split or in another region. A render may therefore begin
+ * after a revalidation, and still use outdated data. To detect that, its result stores the answers that the render has
+ * used, and is outdated by any revalidation that is newer than those.
  */
 import { LRUCache } from 'lru-cache'
 import type { Cache, LoadingCache, Mesh } from '../../index.ts'
@@ -32,7 +34,7 @@ interface Use {
   usedAt: number
 }
 
-/** The last revalidation that a render knew, for each tag that it has asked about. */
+/** For each tag that a render has checked, the last revalidation that it saw. */
 export type KnownRevalidations = readonly (readonly [key: string, revalidatedAt: number])[]
 
 export interface Durations {
@@ -41,7 +43,7 @@ export interface Durations {
 }
 
 const NEVER: Revalidation = { staleAt: 0, staleUntil: 0, expiredAt: 0 }
-/** The key of the record that counts for all values, and the beginning of all other keys. */
+/** The key of the record that applies to all values, and the prefix of all other keys. */
 const ALL = 'all'
 const TAG = 'tag '
 /** The use of a tag is needed only until its render has completed. */
@@ -65,7 +67,7 @@ export class Revalidations {
       merge: (a, b) => joined(a.value, b.value)
     })
     this.#answers = mesh.cache('next-tags', {
-      // After a split, an answer may be wrong for so long.
+      // Limits how long an answer can be wrong after a split.
       ttl: '30s',
       refreshAhead: 0.5,
       load: async (key: string) => (await this.#records.get(key)) ?? NEVER,
@@ -74,20 +76,23 @@ export class Revalidations {
     this.#records.on('evict', () => {
       this.#beginning ??= this.#beginAnew()
         .catch(error => mesh.warn('CACHEMESH_NEXT', `Next.js may show pages from before a revalidation. ${error}`))
-        .finally(() => (this.#beginning = undefined))
+        .finally(() => {
+          this.#beginning = undefined
+        })
     })
   }
 
   /**
-   * Adds the tags twice. Next stores a result without the tags of its path, so `knownSince` misses them. Processes render
-   * such results from old data until the first write is made. The second write invalidates most of them.
+   * Revalidates the tags twice. Next stores a result without the tags of its path, so `knownSince` misses them. Until
+   * the first write has been applied, processes render such results from old data. The second write invalidates most of
+   * them.
    */
   async revalidate(tags: readonly string[], durations?: Durations): Promise<void> {
     await this.add(tags, durations)
     await this.add(tags, durations)
   }
 
-  /** Without durations, older values are outdated at once. It fails if the mesh does, because the caller must know. */
+  /** Without `durations`, older values expire at once. A failure of the mesh is passed on to the caller. */
   async add(tags: readonly string[], durations?: Durations): Promise<void> {
     await Promise.all(tags.map(tag => this.#add(keyOf(tag), durations)))
   }
@@ -109,10 +114,14 @@ export class Revalidations {
         return isMissed(answer.staleAt) ? 'stale' : 'fresh'
       })
     )
-    return states.includes('expired') ? 'expired' : states.includes('stale') ? 'stale' : 'fresh'
+    if (states.includes('expired')) return 'expired'
+    return states.includes('stale') ? 'stale' : 'fresh'
   }
 
-  /** The oldest answers that this process has used since a render began. Any of its requests may have been that render. */
+  /**
+   * The oldest answers that this process has used since a render began. Uses are not tracked by request, so any of them
+   * may belong to that render.
+   */
   knownSince(tags: readonly string[], beganAt: number): KnownRevalidations {
     return keysOf(tags).flatMap(key => {
       const uses = this.#uses.get(key)?.filter(({ usedAt }) => usedAt >= beganAt) ?? []
@@ -132,7 +141,10 @@ export class Revalidations {
     await this.#answers.delete(key)
   }
 
-  /** An evicted record would bring old values back. So all values expire, and then no earlier record is needed. */
+  /**
+   * Handles the eviction of a record, which would make outdated values valid again. It expires all values, after which
+   * the earlier records can be cleared.
+   */
   async #beginAnew(): Promise<void> {
     await this.#add(ALL)
     await this.#records.clear({ prefix: TAG })
@@ -159,7 +171,10 @@ function revalidated(last: Revalidation, now: number, durations: Durations | und
   return { staleAt: now, staleUntil: now + expire * 1_000, expiredAt: expiredAtOf(last, now) }
 }
 
-/** Two regions or the sides of a split have revalidated one tag. The later one may only have made its values stale. */
+/**
+ * Merges two revalidations of one tag, from two regions or from the sides of a split. The later one may only mark
+ * values as stale, so the expiry of the earlier one is kept.
+ */
 function joined(a: Revalidation, b: Revalidation): Revalidation {
   const [earlier, later] = a.staleAt <= b.staleAt ? [a, b] : [b, a]
   return { ...later, expiredAt: Math.max(later.expiredAt, expiredAtOf(earlier, later.staleAt)) }

@@ -7,7 +7,7 @@ export function nowMs(): number {
   return performance.timeOrigin + performance.now()
 }
 
-/** How long to store something that expires after so many seconds. Infinity and undefined mean never. */
+/** Converts Next's `expire` in seconds to a TTL. Infinity and undefined mean never. */
 export function ttlOf(expireSeconds = Number.POSITIVE_INFINITY): Duration | 'forever' {
   return Number.isFinite(expireSeconds) ? exactTtl(expireSeconds * 1_000) : 'forever'
 }

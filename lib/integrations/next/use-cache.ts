@@ -1,6 +1,6 @@
 /**
- * The handler for `use cache`, as cacheHandlers of Next wants it. The result of a function or component that one
- * process has rendered is there for all of them.
+ * Implements Next's `cacheHandlers`, the cache for `use cache`. The result of a function or component that one process
+ * has rendered is available to all of them.
  */
 import { shortKey } from '../shared/short-key.ts'
 import { within } from '../shared/waiting.ts'
@@ -33,7 +33,7 @@ type StoredEntry = Omit<UseCacheEntry, 'value'> & {
   readonly known?: KnownRevalidations
 }
 
-/** Next wants `get` to wait for a rendering. But one that hangs must not block its key for ever. */
+/** Next expects `get` to wait for a pending render. This timeout keeps a render that hangs from blocking its key. */
 const RENDER_MS_MAX = 10_000
 
 export function useCacheHandler(mesh: NextMesh): UseCacheHandler {
@@ -57,7 +57,7 @@ export function useCacheHandler(mesh: NextMesh): UseCacheHandler {
       if (pending.get(key)?.storing === storing) pending.delete(key)
     },
 
-    /** The mesh tells this process of revalidations by itself. */
+    /** Nothing to poll, because the mesh pushes revalidations to this process. */
     async refreshTags() {},
 
     /** Infinity leaves the soft tags to `get`. */
@@ -85,7 +85,7 @@ async function usable(joined: Joined, key: string, softTags: string[]): Promise<
 }
 
 async function store(mesh: NextMesh, key: string, entry: StoredEntry | undefined): Promise<void> {
-  // Next never asks for an entry that expires at once.
+  // Next never reads an entry that expires at once.
   if (entry === undefined || entry.expire <= 0) return
   await mesh.attempt(async joined => {
     const known = joined.revalidations.knownSince(entry.tags, entry.timestamp)
@@ -93,7 +93,7 @@ async function store(mesh: NextMesh, key: string, entry: StoredEntry | undefined
   })
 }
 
-/** Returns undefined if the rendering has failed. Next reports that itself, and half a value is worth nothing. */
+/** Buffers the stream of an entry. Returns undefined if the render has failed, which Next reports itself. */
 async function complete(pendingEntry: Promise<UseCacheEntry>): Promise<StoredEntry | undefined> {
   try {
     const { value, ...entry } = await pendingEntry

@@ -14,7 +14,7 @@ interface FastifyStore {
   incr(key: string, answer: Answer, windowMs: number): void
   read(key: string, answer: Answer): void
   decr(key: string, answer: Answer): void
-  /** The types of the plugin promise the options of a route here, but it passes those of a limit. */
+  /** The plugin's types declare the options of a route here, but at run time it passes `LimitOptions`. */
   child(options: object): FastifyStore
 }
 

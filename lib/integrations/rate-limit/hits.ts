@@ -1,6 +1,6 @@
 /**
- * The hits that a rate limiter has counted. All limiters of a mesh share one counter, and the name of a limiter begins
- * its keys. So two limiters can count the same address.
+ * The hit counts of one rate limiter. All limiters of a mesh share one counter, and prefix their keys with their name,
+ * so that two limiters can count the same address separately.
  *
  * A limiter stands in front of every request, so it must not fail or stall with the mesh. A call that the mesh does not
  * answer in time is answered from `LocalCounts`, unless the application has switched that off.
@@ -19,7 +19,7 @@ export interface RateLimitOptions {
   readonly localFallback?: boolean | undefined
 }
 
-/** One operation of a limiter makes up to three calls, and still waits for less than half a second. */
+/** The timeout of one call. An operation of a limiter makes up to three, and so takes less than half a second. */
 const BRIEFLY: CallOptions = { timeout: '150ms' }
 /** With these errors the call itself is wrong, and a fallback would hide that. */
 const MISTAKES = ['ERR_MESH_OPTION', 'ERR_MESH_KEY', 'ERR_MESH_VALUE'] as const
@@ -49,13 +49,13 @@ export class Hits {
     this.#mesh = mesh
     this.#limiter = limiter
     this.#local = localFallback ? LocalCounts.of(mesh) : undefined
-    // Each window has the length that its limiter gives to `add`, so this one is never used.
+    // This TTL is never used, because each call passes the window of its limiter.
     this.#counter = mesh.counter('rate-limits', { ttl: '1m' })
   }
 
   /** Counts `by` hits. The window begins with the first hit of a key, and no later one extends it. It may be infinite. */
   async add(client: string, by: number, windowMs: number): Promise<Count> {
-    // Applications switch a limiter off in this way.
+    // Applications disable a limiter with a window of 0.
     if (windowMs === 0) return { value: by, expiresAt: Date.now() }
     const key = this.#keyOf(client)
     return this.#change(
@@ -80,13 +80,15 @@ export class Hits {
   async takeBack(client: string): Promise<Count | undefined> {
     const count = await this.get(client)
     if (count === undefined || count.value <= 0) return count
-    // If the window has just expired, this begins a count of -1. It must not give the next window a free hit.
+    // If the window has just expired, this creates a count of -1. Its window of 1 ms keeps it from granting a free hit.
     const rest = await this.add(client, -1, 1)
     // Another call may have taken the last hit meanwhile.
     return rest.value < 0 ? this.add(client, 1, 1) : rest
   }
 
-  /** It leaves the local count alone. A mesh that refuses to count a key may still report that it has no count. */
+  /**
+   * Does not update the local count. A mesh that rejects writes of a key may still report that the key has no count.
+   */
   get(client: string): Promise<Count | undefined> {
     const key = this.#keyOf(client)
     return this.#call(
@@ -130,18 +132,18 @@ export class Hits {
     }
   }
 
-  /** In JavaScript, the key of a limiter is often the number of a user. */
+  /** Plain JavaScript often passes a numeric user id, hence the `String`. */
   #keyOf(client: string): CountKey {
     return [this.#limiter, shortKey(String(client))]
   }
 }
 
-/** The mesh refuses a negative window. */
+/** A negative window is passed on unchanged, so that the mesh rejects it. */
 function ttlOf(windowMs: number): Duration | 'forever' {
   return windowMs > 0 ? exactTtl(windowMs) : windowMs
 }
 
-/** The clocks of two machines differ, so a window that runs may seem to be over. */
+/** Never negative, although clock skew between machines can make a running window look expired. */
 export function msLeft({ expiresAt }: Count): number {
   return Math.max(0, expiresAt - Date.now())
 }

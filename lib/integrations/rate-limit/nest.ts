@@ -3,8 +3,8 @@
  *
  *   ThrottlerModule.forRoot({ throttlers: [{ limit: 100, ttl: 60_000 }], storage: nestStorage(mesh, 'api') })
  *
- * A block replaces the count of a client, and its window. So a request needs one call of the mesh, and the client begins
- * anew after the block.
+ * A block replaces the count and the window of a client. A request therefore needs only one call of the mesh, and the
+ * client starts from zero after the block.
  */
 import type { Count, Mesh } from '../../index.ts'
 import { Hits, msLeft, type RateLimitOptions } from './hits.ts'

@@ -18,7 +18,7 @@ export function msOf(text: string): number | undefined {
   return match === null ? undefined : Number(match[1]) * MS_PER[match[2] as keyof typeof MS_PER]
 }
 
-/** The clocks of two machines differ, so a moment that has just passed may seem to come. It counts as now. */
+/** Clock skew between machines can make an elapsed time negative, which is shown as 0. */
 export function timeText(ms: number): string {
   const [unit, msPerUnit] = TIMES.find(([, from]) => ms >= from) ?? ['ms', 1]
   return `${Math.max(0, Math.floor(ms / msPerUnit))} ${unit}`
@@ -27,7 +27,10 @@ export function timeText(ms: number): string {
 export function sizeText(bytes: number): string {
   let size = bytes
   let unit = 0
-  while (size >= BYTES_PER_UNIT && unit < SIZES.length - 1) [size, unit] = [size / BYTES_PER_UNIT, unit + 1]
+  while (size >= BYTES_PER_UNIT && unit < SIZES.length - 1) {
+    size /= BYTES_PER_UNIT
+    unit++
+  }
   return `${short(size)} ${SIZES[unit]}`
 }
 

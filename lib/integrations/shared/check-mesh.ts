@@ -1,4 +1,7 @@
-/** CommonJS has no `await` outside of functions, so people often pass the promise of `createMesh`. */
+/**
+ * Checks the `mesh` argument of an integration. A common mistake is to pass the promise of `createMesh`, because
+ * CommonJS has no top-level `await`.
+ */
 import type { Mesh } from '../../index.ts'
 
 export function checkMesh(mesh: Mesh): void {

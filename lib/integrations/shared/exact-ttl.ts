@@ -1,11 +1,11 @@
 /**
- * A TTL that comes from another library. Such libraries count in milliseconds or seconds, and take no string like
- * '500ms'.
+ * Converts a TTL that comes from another library.
  *
- * The mesh warns of a bare number below a second, because many people mean seconds. Nobody could follow that advice
- * here. A string causes no warning.
+ * The mesh warns of a bare number below 1,000, because many people mean seconds. Users of other libraries cannot pass a
+ * string like '500ms' instead, so this function does it for them.
  *
- * A TTL that has elapsed is no mistake there. It still replaces the old value.
+ * Those libraries also allow a TTL that has already elapsed. It becomes 1 ms, so the write still replaces the old
+ * value.
  */
 import type { Duration } from '../../index.ts'
 

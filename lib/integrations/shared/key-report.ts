@@ -6,7 +6,7 @@ import type { Explanation, Key } from '../../index.ts'
 import { sizeText, timeText } from './amounts.ts'
 
 export interface KeyReport {
-  /** Is there a value? */
+  /** Whether the key has a value, in a sentence or two. */
   readonly answer: string
   readonly details: readonly string[]
   /** The latest events, oldest first. */
@@ -91,7 +91,7 @@ function reasonsOf(
   return reasons
 }
 
-/** The events have ids of members and long times in milliseconds, which tell people nothing. */
+/** Replaces member ids with names, and long times in milliseconds with readable durations. */
 function forPeople(text: string, names: Names): string {
   const named = [...names].reduce((told, [id, name]) => told.replaceAll(id, name), text)
   return named.replace(/\b(\d{4,}) ms\b/g, (_, ms) => timeText(Number(ms)))

@@ -1,4 +1,4 @@
-/** Several applications or mounts of a process may share a mesh that they started from its options. The last one leaves it. */
+/** Reference counting for a mesh that several modules or mounts of a process share. The last user leaves the mesh. */
 import type { Mesh } from '../../index.ts'
 
 const users = new WeakMap<Mesh, Set<object>>()

@@ -1,10 +1,9 @@
 /**
- * The metrics of a member in the words of Prometheus. `prometheus.ts` gives them to `prom-client`, or writes them as
- * text.
+ * Defines the Prometheus metrics of a member. `prometheus.ts` passes them to `prom-client`, or writes them as text.
  *
- * The first ones matter most. They say what to do when they move, and the reference shows them first. A number of
- * `mesh.stats()` keeps its name: `originWritesLostTotal` is `cachemesh_origin_writes_lost_total`. Times are in seconds, as Prometheus
- * wants them.
+ * The most important metrics come first, here and in the reference, and have advice on what to do when they change. A
+ * number of `mesh.stats()` keeps its name: `originWritesLostTotal` is `cachemesh_origin_writes_lost_total`. Times are
+ * in seconds, as is the convention in Prometheus.
  */
 import type { CacheStats, Durations, MemberStats, MeshStats } from '../../index.ts'
 import { BUCKETS_MS } from '../../index.ts'
@@ -19,7 +18,7 @@ export interface Sample {
 export interface Metric {
   readonly name: string
   readonly help: string
-  /** For the metrics that matter most: what its value tells, and what to do then. */
+  /** For the most important metrics: what a value means, and what to do about it. */
   readonly todo?: string | undefined
   readonly type: 'counter' | 'gauge' | 'histogram'
   samples(member: MemberStats): Sample[]
@@ -69,7 +68,7 @@ export const METRICS: readonly Metric[] = [
     'Rises steadily: more `memory` would save at least this much database time. If it stays flat, evictions cost little.',
     ({ reloadTimeMs }) => reloadTimeMs / 1_000
   ),
-  // A member also evicts counts.
+  // A metric of the member, because the values of counters are evicted too.
   ofMember(
     'evictionsTotal',
     'Values evicted to make room.',
@@ -184,7 +183,7 @@ function ofCaches(
   todo: string | undefined,
   of: (cache: CacheStats) => Sample[] | number
 ): Metric {
-  const type = name.endsWith('_total') ? 'counter' : name.endsWith('_seconds') ? 'histogram' : 'gauge'
+  const type = typeOfCacheMetric(name)
   const samplesOf = (cache: CacheStats): Sample[] => {
     const found = of(cache)
     return typeof found === 'number' ? [{ labels: {}, value: found }] : found
@@ -196,6 +195,11 @@ function ofCaches(
     type,
     samples: ({ caches }) => Object.entries(caches).flatMap(([cache, stats]) => withLabels(samplesOf(stats), { cache }))
   }
+}
+
+function typeOfCacheMetric(name: string): Metric['type'] {
+  if (name.endsWith('_total')) return 'counter'
+  return name.endsWith('_seconds') ? 'histogram' : 'gauge'
 }
 
 /** A number of `mesh.stats()`. */

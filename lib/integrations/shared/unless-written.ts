@@ -1,4 +1,7 @@
-/** The value is stored, and only its copy is late or does not fit in memory. That is no reason to fail a request. */
+/**
+ * Ignores `ERR_MESH_BACKUPS`: the primary has stored the value, and only a backup is late or out of memory. That is no
+ * reason to fail a request.
+ */
 import { isMeshError } from '../../index.ts'
 
 export function unlessWritten(error: unknown): void {

@@ -1,9 +1,9 @@
 /**
- * Collects frames into batches. Each message of a topic costs a round trip to every server, whatever its size. So the first
- * frames leave at the end of their turn, and those that follow closely wait for each other. Batches also keep a loop that
- * emits to each user below the number of messages that a topic queues.
+ * Collects frames into batches, because each message of a topic costs a round trip to every server, whatever its size.
+ * The first frames are sent at the end of their turn, and those that follow closely are batched. Batching also keeps a
+ * loop that emits to each user from overflowing the topic's queue.
  *
- * Nothing waits here for other servers. The topic has the queue, in which a slow server holds up no other.
+ * The outbox never waits for other servers. The topic does the queueing, and there a slow server delays no other.
  */
 
 const BATCH_BYTES = 32 * 1024

@@ -9,7 +9,7 @@ import { type ClusterMessage, type ClusterResponse, MessageType } from 'socket.i
 
 /** The empty response to `serverSideEmit`. The adapter removes it from the results. */
 export const NO_ANSWER = Symbol('no answer')
-/** That of `ClusterAdapter`. */
+/** The same as in `ClusterAdapter`. */
 const DEFAULT_TIMEOUT_MS = 5_000
 
 export type Request = Extract<ClusterMessage, { data: { requestId?: string } }> & { data: { requestId: string } }
