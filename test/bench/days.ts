@@ -54,7 +54,8 @@ for (const name of names) if (!(name in parts)) refuse(`Unknown part '${name}'.\
 async function join(): Promise<void> {
   const crew = await three()
   const busy = keepBusy()
-  const [joins, failed]: [Joined[], string[]] = [[], []]
+  const joins: Joined[] = []
+  const failed: string[] = []
   try {
     for (let i = 0; i < tries; i++) {
       await joined(crew, `cart ${i}`).then(

@@ -90,7 +90,8 @@ function rowOf(contender: string, { count, totalMs }: Loads): Row {
 function firstReadsNote(): string {
   const loads = new Loads()
   for (const item of items) loads.add(item)
-  const [percent, seconds] = [percentOfReads(loads.count), loads.totalMs / 1_000].map(figure => figure.toFixed(1))
+  const percent = percentOfReads(loads.count).toFixed(1)
+  const seconds = (loads.totalMs / 1_000).toFixed(1)
   return `No cache can avoid the first read of each key: ${percent} % of the reads, and ${seconds} s in the database.`
 }
 

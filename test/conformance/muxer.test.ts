@@ -24,7 +24,8 @@ async function pair() {
   const line = await loopback()
   cleanups.push(line.end)
   const remote: Stream[] = []
-  const [dialer, listener] = [line.dialer, line.listener].map(end => meshMuxer().createStreamMuxer(end.wire))
+  const dialer = meshMuxer().createStreamMuxer(line.dialer.wire)
+  const listener = meshMuxer().createStreamMuxer(line.listener.wire)
   listener!.addEventListener('stream', event => remote.push(event.detail))
   return { dialer: dialer!, listener: listener!, remote, line }
 }

@@ -70,7 +70,8 @@ export function pubsubSuite(name: string, makeWorld: () => Promise<PubSubWorld>)
     })
 
     test('a message does not reach a subscriber without a link', async () => {
-      const [received, receivedApart]: [string[], string[]] = [[], []]
+      const received: string[] = []
+      const receivedApart: string[] = []
       await linked(1, pubsub => pubsub.subscribe(TOPIC, message => receivedApart.push(text(message))))
       const [publisher] = await linked(2, pubsub => pubsub.subscribe(TOPIC, message => received.push(text(message))))
       await publishUntil(publisher!, TOPIC, 'near', () => received.length >= 10)

@@ -37,7 +37,8 @@ it('the shop of the page keeps one price in two processes, and its values when o
   mkdirSync(DIR, { recursive: true })
   writeFileSync(join(DIR, 'shop.mjs'), /```js\n([\s\S]*?)```/.exec(page)?.[1] ?? '')
   const port = await freePorts(2)
-  const [first] = [await open(port), await open(port + 1)]
+  const first = await open(port)
+  await open(port + 1)
   const price = async (at: number) => (await fetch(`http://127.0.0.1:${at}/prices/lamp`)).json()
 
   expect([await price(port), await price(port + 1)]).toEqual(Array(2).fill({ id: 'lamp', price: 30 }))

@@ -154,7 +154,8 @@ describe('values', () => {
   })
 
   it('may have keys of any length, like the address of a search', async () => {
-    const [first, second] = ['a', 'b'].map(end => `/search?q=${'x'.repeat(20_000)}${end}`) as [string, string]
+    const first = `/search?q=${'x'.repeat(20_000)}a`
+    const second = `/search?q=${'x'.repeat(20_000)}b`
     await cache.set(first, 1)
     expect(await cache.mget([first, second])).toEqual([1, undefined])
   })

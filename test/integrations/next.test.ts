@@ -192,7 +192,8 @@ describe('a revalidation is not forgotten', () => {
   async function site(size: number, options: ClusterOptions['options'] = {}) {
     const t = simulated(size, { seed: 16, options })
     const all = t.meshes.map(member => new Revalidations(member))
-    const [first, last] = [all[0], all.at(-1)] as [Revalidations, Revalidations]
+    const first = all[0] as Revalidations
+    const last = all.at(-1) as Revalidations
     const states = () => t.until(Promise.all(TAGS.map(tag => last.stateOf([tag], 1))))
     const used = async () => (await states()).filter(state => state !== 'expired').length
     await t.run('8s')
@@ -333,7 +334,8 @@ describe('a build', () => {
   }
 
   it('has pages of its own, and shares fetched data', async () => {
-    const [old, next] = ['1', '2'].map(id => new handler(buildOf(id)))
+    const old = new handler(buildOf('1'))
+    const next = new handler(buildOf('2'))
     await old?.set('/menu', { kind: 'PAGES' }, {})
     await old?.set('hash', { kind: 'FETCH' }, { fetchCache: true })
     expect(await next?.get('/menu', { kind: 'PAGES' })).toBeNull()

@@ -33,7 +33,8 @@ test('the reader delivers whole messages, wherever their bytes are divided', () 
   fc.assert(
     fc.property(messages, fc.array(fc.integer({ min: 1, max: 40 }), { minLength: 1 }), (sent, cuts) => {
       const wire = Buffer.concat(sent.map(([kind, stream, body]) => message(kind, stream, body)))
-      const [fromWhole, fromPieces]: [Received[], Received[]] = [[], []]
+      const fromWhole: Received[] = []
+      const fromPieces: Received[] = []
       expect(reader(fromWhole).push(wire)).toBe(true)
       const pieceReader = reader(fromPieces)
       for (let at = 0, i = 0; at < wire.length; i++) {

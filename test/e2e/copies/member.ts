@@ -195,7 +195,8 @@ const commands = {
   },
   /** Reads each key once. */
   async find(keys: readonly string[]): Promise<Found> {
-    const [wrong, failed]: [string[], string[]] = [[], []]
+    const wrong: string[] = []
+    const failed: string[] = []
     for (let i = 0; i < keys.length; i += KEYS_AT_ONCE) {
       const some = keys.slice(i, i + KEYS_AT_ONCE)
       try {

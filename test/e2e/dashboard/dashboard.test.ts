@@ -61,7 +61,8 @@ describe.skipIf(isMissing)('the dashboard', () => {
   }
 
   beforeAll(async () => {
-    const [first, ...others] = [startShop({ FILES: join(dir, 'files') }), startShop(), startShop()] as const
+    const first = startShop({ FILES: join(dir, 'files') })
+    const others = [startShop(), startShop()] as const
     await Promise.all(shops.map(shop => shop.ask('ready', 3)))
     await Promise.all(shops.map(shop => shop.ask('readForEver')))
     address = await first.ask('openPage')

@@ -51,7 +51,8 @@ globalThis.app = {
     return server.listen(0, '127.0.0.1', () => {
       const proxy = connect(server.address().port, '127.0.0.1').on('error', () => {})
       // The next request has always begun, so the connection is never idle.
-      const [first, rest] = ['GET / HTTP/1.1\\r\\n', 'host: shop\\r\\n\\r\\n']
+      const first = 'GET / HTTP/1.1\\r\\n'
+      const rest = 'host: shop\\r\\n\\r\\n'
       proxy.on('data', () => proxy.write(rest + first)).write(first + rest + first)
     })
   }

@@ -306,7 +306,8 @@ it('three regions hear of two clears that follow each other closely', async () =
   })
   // The clock of one region is ahead of the others by the time of the way.
   for (const reader of [0, 1, 2]) {
-    const [first, second] = [(reader + 1) % 3, (reader + 2) % 3] as const
+    const first = (reader + 1) % 3
+    const second = (reader + 2) % 3
     await t.run('20s')
     await t.until(products(t, first).clear())
     await t.run(PROPAGATION_MS)

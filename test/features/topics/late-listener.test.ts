@@ -5,7 +5,8 @@ import { formed, mesh, times } from '../../support/scenario.ts'
 it('a new listener gets no message that its own member published earlier', async () => {
   const t = await formed(2, { seed: 8950 })
   const prices = mesh(t, 0).topic<number>('prices')
-  const [first, second]: [number[], number[]] = [[], []]
+  const first: number[] = []
+  const second: number[] = []
   // These messages still wait when the first listener is added.
   for (const i of times(300, i => i)) prices.publish(i)
   prices.on(message => {

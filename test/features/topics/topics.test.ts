@@ -161,7 +161,8 @@ describe('a publisher', () => {
 describe('a listener', () => {
   it('gets no messages after it has stopped, and the others still do', async () => {
     const t = await formed(2, { seed: 7013 })
-    const [first, second]: [unknown[], unknown[]] = [[], []]
+    const first: unknown[] = []
+    const second: unknown[] = []
     const stopFirst = topic(t, 0).on(message => first.push(message))
     const stopSecond = topic(t, 0).on(message => second.push(message))
     const publish = async (message: unknown): Promise<void> => {

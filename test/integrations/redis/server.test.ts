@@ -340,7 +340,8 @@ describe('the server', () => {
 
   it('speaks TLS to other machines, and closes a connection that breaks it', async ({ skip }) => {
     if (spawnSync('openssl', ['version']).error !== undefined) return skip('openssl is not installed')
-    const [key, cert] = ['key.pem', 'cert.pem'].map(name => join(folder, name)) as [string, string]
+    const key = join(folder, 'key.pem')
+    const cert = join(folder, 'cert.pem')
     const made = ['-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:prime256v1', '-nodes', '-keyout', key, '-out', cert]
     execFileSync('openssl', ['req', '-x509', '-subj', '/CN=localhost', ...made], { stdio: 'ignore' })
     const tls = { key: readFileSync(key), cert: readFileSync(cert) }

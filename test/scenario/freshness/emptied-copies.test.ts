@@ -111,7 +111,8 @@ describe('an empty copy', () => {
   it('refuses a value that is older than one that a backup has returned', async () => {
     const faults = { bytesPerSecond: 1_000_000 }
     const { t, key, writer, reader } = await withEmptyCopy(12_107, { ...READER_WITHOUT_KEYS, faults }, { backups: 1 })
-    const [older, newer] = ['v2', 'v3'].map(text => text.padEnd(8_000))
+    const older = 'v2'.padEnd(8_000)
+    const newer = 'v3'.padEnd(8_000)
     t.cutOneWay([PRIMARY], [READER])
     await t.until(writer.set(key, older))
     watch(t, writer.set(key, newer))

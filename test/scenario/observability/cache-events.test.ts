@@ -209,7 +209,8 @@ describe('the evict event', () => {
 describe('a listener', () => {
   it('gets no events after its removal, and none of another cache', async () => {
     const { t, key } = await startWithLoader(7112)
-    const [untilRemoved, always]: [unknown[], unknown[]] = [[], []]
+    const untilRemoved: unknown[] = []
+    const always: unknown[] = []
     const stop = products(t, 0).on('invalidate', event => void untilRemoved.push(event))
     products(t, 0).on('invalidate', event => void always.push(event))
     const orders = mesh(t, 0).cache('orders', { ttl: '1h' })

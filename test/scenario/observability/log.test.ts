@@ -13,7 +13,9 @@ interface Line {
 
 /** All members write to one log. */
 function collectingLog(): { log: Logger; infos: Line[]; debugs: Line[]; problems: Line[] } {
-  const [infos, debugs, problems]: [Line[], Line[], Line[]] = [[], [], []]
+  const infos: Line[] = []
+  const debugs: Line[] = []
+  const problems: Line[] = []
   const into = (lines: Line[]) => (o: object, message: string) => void lines.push({ o, message })
   const log = { debug: into(debugs), info: into(infos), warn: into(problems), error: into(problems) }
   return { log, infos, debugs, problems }

@@ -8,7 +8,8 @@ for (const path of Object.keys(exports)) {
   const name = path.replace('.', 'cachemesh')
   // `cachemesh/register` exports nothing, and starts a member when it is loaded.
   if (path === './package.json' || path === './register') continue
-  const [imported, required] = [await import(name), require(name)]
+  const imported = await import(name)
+  const required = require(name)
   const names = Object.keys(imported)
   if (names.length === 0) throw new Error(`${name} exports nothing`)
   const other = names.filter(each => imported[each] !== required[each])

@@ -129,7 +129,8 @@ describe('SRV', () => {
   }
 
   it('answers with targets and ports of its own, and A is not asked', async () => {
-    const [first, second] = [0, 1].map(i => ({ name: `pod-${i}.shop.svc`, port: 7800 + i })) as [Srv, Srv]
+    const first: Srv = { name: 'pod-0.shop.svc', port: 7800 }
+    const second: Srv = { name: 'pod-1.shop.svc', port: 7801 }
     const { system, source } = mesh({ SRV: [second, first, second] })
     expect(await find(source)).toEqual(['pod-0.shop.svc:7800', 'pod-1.shop.svc:7801'])
     expect(system.asked).toEqual([`SRV ${NAME}`])

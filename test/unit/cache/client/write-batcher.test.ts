@@ -43,7 +43,9 @@ const written = (place: number) => ({ place, reply: { type: 'written', stamp: pl
 
 describe('changes that begin in one turn', () => {
   it('share a request to each primary, and each gets its own answer', async () => {
-    const [first, , third] = [send('k1'), send('k2', { peer: 'b' }), send('k3')]
+    const first = send('k1')
+    send('k2', { peer: 'b' })
+    const third = send('k3')
     expect(sent).toEqual([])
     await turn()
     expect(sent).toMatchObject([
