@@ -1,6 +1,6 @@
 /**
- * Waits for a state that members reach together, for example that all are linked. Only a step of the protocol can
- * change that state, so each condition is checked again after every step.
+ * Lets callers wait for a condition on the membership, for example that all members are linked. That state only changes
+ * in a protocol step, so every condition is checked again after each step.
  */
 import { unlessAborted } from '../../base/async.ts'
 import type { Clock } from '../../base/ports/runtime.ts'
@@ -15,25 +15,25 @@ export class ConditionWaiter {
   readonly #clock: Clock
   readonly #stopped: AbortSignal
   readonly #waiters = new Waiters()
-  #openWaits = 0
+  #waiterCount = 0
 
   constructor(clock: Clock, stopped: AbortSignal) {
     this.#clock = clock
     this.#stopped = stopped
   }
 
-  get isAnyOpen(): boolean {
-    return this.#openWaits > 0
+  get hasWaiters(): boolean {
+    return this.#waiterCount > 0
   }
 
   recheck(): void {
     this.#waiters.wakeAll()
   }
 
-  /** True when the condition holds or this member has stopped; false if the time is up first. */
+  /** Resolves to true when the condition holds or this member has stopped, and to false on timeout. */
   async until(condition: () => boolean, { signal, timeoutMs }: WaitOptions): Promise<boolean> {
     const endMs = timeoutMs === undefined ? undefined : this.#clock.monotonic() + timeoutMs
-    this.#openWaits++
+    this.#waiterCount++
     try {
       while (!this.#stopped.aborted && !condition()) {
         const leftMs = endMs === undefined ? undefined : endMs - this.#clock.monotonic()
@@ -42,7 +42,7 @@ export class ConditionWaiter {
       }
       return true
     } finally {
-      this.#openWaits--
+      this.#waiterCount--
     }
   }
 }

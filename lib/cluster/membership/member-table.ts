@@ -1,6 +1,8 @@
 /**
- * All that a member knows of the mesh: the view, the state of each peer, and the current effects.
- * `Reconnects`, `FailureDetector` and `ViewSync` change the view only through this table.
+ * The shared state of the membership protocol: the view, the state of each peer, and the effects of the current step.
+ * It merges received records into the view, and refutes wrong records about this member.
+ *
+ * `Reconnector`, `FailureDetector` and `ViewSync` change the view only through this table.
  */
 import type { Stats } from '../../base/observe/stats.ts'
 import type { Random } from '../../base/ports/runtime.ts'
@@ -9,65 +11,68 @@ import type { MemberFields, MembershipMessage } from '../rpc/messages.ts'
 import { PeerState } from './peer-state.ts'
 import { isPresent, type MemberRecord, NOBODY, recordHashOf, supersedes, type View } from './view.ts'
 
-/** Beyond this number, a member that is known only by rumour is not dialled. */
+/** Once this many peers are tracked, members that are known only by rumour are no longer dialled. */
 const PEER_STATES_MAX = 4096
-/** The member with the higher id delays its first dial by this time. So two members do not dial each other at once. */
+/** The member with the higher id delays its first dial by this time, so that the two do not dial simultaneously. */
 const FIRST_DIAL_DELAY_MS = 700
-/** A newcomer dials all data members. They give it this time, because a second connection costs as much as the first. */
-const NEWCOMER_DIALS_MS = 1_500
+/**
+ * A newcomer dials all data members itself. They wait this long before they dial it, because a duplicate connection
+ * costs as much as the first.
+ */
+const NEWCOMER_DIAL_DELAY_MS = 1_500
 const DEPARTED_RETENTION_MS = 24 * 3_600_000
-/** If this member learns of its death this soon after a stall, it was declared dead during the stall. */
+/** If this member learns of its own death this soon after a stall, it assumes that the stall was the cause. */
 const RECENT_STALL_MS = 10_000
 const PRUNE_EVERY_MS = 60_000
-/** A linked peer refutes its death with one message. After this time its death is accepted, and its request is answered. */
+/**
+ * How long a linked peer has to refute its death, which takes one message. After that the death is accepted, and
+ * requests of the peer that were held back are served (membership.md M5).
+ */
 export const REFUTE_MS_MAX = 500
 /**
- * A member raises its incarnation by one at a time. So a record far above the known one is wrong, and refuting it could
- * use up all numbers. Only the member itself may surprise a peer with a high number.
+ * The largest accepted jump of an incarnation, unless the member itself sends the record. Incarnations rise by one at a
+ * time, so a record far above the known one is wrong, and refuting it could exhaust the number range.
  */
 const INCARNATION_STEP_MAX = 1_000
-/** Up to this number of members, a new one is gossiped at once. */
+/** In a mesh of up to this size, a new member is gossiped at once. In a larger one, that waits for the next tick. */
 const GOSSIP_AT_ONCE_MAX = 8
-/** More new members than this in one tick are left to view syncs. */
-const UNSENT_MAX = 32
+/** Maximum number of new members that are gossiped per tick. Any others spread through view syncs. */
+const PENDING_GOSSIP_MAX = 32
 
 export type Effect =
   /** `hasDeparted`: the peer has departed, and has not answered several dials. */
   | { type: 'dial'; peer: PeerId; addresses: readonly Address[]; hasDeparted: boolean }
-  /** Makes a link through the first of these members that can reach the peer. */
+  /** Establishes a link through the first of `relays` that can reach the peer. */
   | { type: 'relay'; peer: PeerId; relays: readonly PeerId[] }
   | { type: 'send'; peer: PeerId; message: MembershipMessage }
   | { type: 'close'; peer: PeerId; reason: string }
   | { type: 'gossip'; records: readonly MemberFields[] }
-  /** The peer has become a suspect, or answers again. */
+  /** The peer has become a suspect, or is no longer one. */
   | { type: 'suspicion'; peer: PeerId; isSuspect: boolean }
   /** A view sync has finished, with or without success. */
   | { type: 'viewSyncEnded'; peer: PeerId }
   | { type: 'viewChanged'; before: View; after: View }
   /**
-   * Others declared this member dead and took over its partitions, if only for a moment. If it was asleep, its backup
-   * copies may be outdated too.
+   * Others declared this member dead and took over its partitions, if only briefly. `wasAsleep`: it was stalled at the
+   * time, so its backup copies may be outdated too (membership.md M7).
    */
   | { type: 'declaredDead'; wasAsleep: boolean }
-  /** This member trusts its view again. `isLeftBehind`: it has given up waiting for an answer (membership.md M6). */
+  /** This member trusts its view again. `isLeftBehind`: it stopped waiting for a view sync (membership.md M6). */
   | { type: 'certain'; isLeftBehind: boolean }
 
 export class MemberTable {
   readonly peerStates = new Map<PeerId, PeerState>()
   readonly stats: Stats
   readonly random: Random
-  /** New members that this one has met, and of which no gossip has told yet. */
-  readonly #unsent = new Set<PeerId>()
+  /** Newly linked members that nobody has gossiped yet. */
+  readonly #pendingGossip = new Set<PeerId>()
   /** The time when each member departed. Its record is dropped a day later. */
   readonly #departedSinceMs = new Map<PeerId, number>()
   /** The end of the last stall that was long enough for others to declare this member dead. */
   stallEndedAtMs = Number.NEGATIVE_INFINITY
-  /** Peers get so much more time for each answer, because this process is starved (`starvation-detector.ts`). Usually 0. */
+  /** Extra time that peers get to respond while this process is starved (`starvation-detector.ts`). Usually 0. */
   graceMs = 0
-  /**
-   * The highest incarnations that were reported to the driver: one that was declared dead, and one that refuted a
-   * death.
-   */
+  /** The highest incarnations already reported by `declaredDead`: of a death record, and of a refutation. */
   #lastDeadIncarnation = 0
   #lastRefutingIncarnation = 0
   #self: MemberRecord
@@ -123,13 +128,13 @@ export class MemberTable {
   }
 
   /**
-   * Up to `max` linked peers, drawn at random. They are on different hosts if possible, because a path usually breaks
-   * for all members of two hosts. On each host a data member comes first, because an application may block the
-   * others (`thread: true`).
+   * Picks up to `max` linked peers at random, as relays or for indirect probes. A path usually breaks for all members
+   * of two hosts, so they are on different hosts if possible. On each host a data member is preferred, because the
+   * application may block the others (`thread: true`).
    */
-  someLinked(max: number, isWanted: (peerState: PeerState) => boolean): PeerId[] {
-    const wanted = this.linked().filter(isWanted)
-    const candidates = wanted.flatMap(({ peer }) => this.#view.get(peer) ?? [])
+  pickLinked(max: number, matches: (peerState: PeerState) => boolean): PeerId[] {
+    const matching = this.linked().filter(matches)
+    const candidates = matching.flatMap(({ peer }) => this.#view.get(peer) ?? [])
     const hostsWithKeys = new Set(candidates.filter(({ weight }) => weight > 0).map(({ host }) => host))
     let preferred = candidates.filter(({ host, weight }) => weight > 0 || !hostsWithKeys.has(host))
     const chosen: PeerId[] = []
@@ -142,26 +147,26 @@ export class MemberTable {
     return chosen
   }
 
-  /** Adds to each record whether this member knows it at first hand. */
+  /** Marks each record as `firstHand` if it is this member's own, or that of a linked peer. */
   #toFields(records: readonly MemberRecord[]): MemberFields[] {
     const isFirstHand = (id: PeerId): boolean => id === this.#self.id || this.peerStates.get(id)?.isLinked === true
     return records.map(record => ({ ...record, firstHand: isFirstHand(record.id) }))
   }
 
-  /** The records of present members, chosen by their digests. */
-  presentRecords(isWanted: (digest: number) => boolean): MemberFields[] {
-    return this.#toFields(this.#view.present().filter(record => isWanted(recordHashOf(record))))
+  /** The records of the present members whose digest passes the filter. */
+  presentRecords(matches: (digest: number) => boolean): MemberFields[] {
+    return this.#toFields(this.#view.present().filter(record => matches(recordHashOf(record))))
   }
 
-  /** The record of the peer, if it has departed. A peer that lives must refute it. */
+  /** The peer's own record if it is marked as departed, so that a live peer can refute it. Otherwise empty. */
   updatesFor(peer: PeerId): MemberFields[] {
     const record = this.#view.get(peer)
     return record === undefined || isPresent(record) ? [] : this.#toFields([record])
   }
 
   /**
-   * Merges records that another member sent. Returns those records of this view that supersede the received ones,
-   * because the sender does not seem to know them.
+   * Merges records received from `sender`. Returns the records of this view that supersede the received ones, because
+   * the sender apparently lacks them.
    */
   hear(sender: PeerId, records: readonly MemberFields[], nowMs: number): MemberFields[] {
     const credible: MemberRecord[] = []
@@ -179,7 +184,7 @@ export class MemberTable {
     return this.#toFields(newer)
   }
 
-  /** An unknown member is added only if it is present and the sender has a link to it. */
+  /** Rejects implausible incarnations. An unknown member is accepted only if it is present and linked to the sender. */
   #isCredible(record: MemberFields, sender?: PeerId): boolean {
     const { id, incarnation, firstHand } = record
     const known = this.#view.get(id)
@@ -187,24 +192,24 @@ export class MemberTable {
     return known !== undefined || (isPresent(record) && firstHand)
   }
 
-  /** A rumour adds no member (membership.md M2). This member dials the address and adds the peer if it answers. */
+  /** A rumour alone does not add a member (membership.md M2). The peer is dialled, and added if it answers. */
   #noteRumour(record: MemberFields, nowMs: number): void {
     if (isPresent(record) && this.peerStates.size < PEER_STATES_MAX) this.peerStateOf(record, nowMs)
   }
 
   /**
-   * True if a member is reported dead that has a link here, and answers. Reports like this come from the other side of a
-   * split.
+   * True if the record declares a peer dead that is linked to this member and responding. Such reports come from the
+   * other side of a split.
    */
   #isContestable(record: MemberFields, nowMs: number): boolean {
     const known = this.#view.get(record.id)
     if (record.status !== 'dead' || known?.instanceId !== record.instanceId || !isPresent(known)) return false
     const peerState = this.peerStates.get(record.id)
-    const isAnswering = peerState?.isLinked === true && peerState.silentMs(nowMs) < REFUTE_MS_MAX + this.graceMs
-    return supersedes(record, known) && isAnswering
+    const isResponding = peerState?.isLinked === true && peerState.silentMs(nowMs) < REFUTE_MS_MAX + this.graceMs
+    return supersedes(record, known) && isResponding
   }
 
-  /** Tells the peer that it was reported dead. It stays alive in this view until its time to refute is over. */
+  /** Forwards the report of its death to the peer, which stays alive in this view until the deadline for refuting. */
   #contest(record: MemberFields, nowMs: number): void {
     const peerState = this.peerStates.get(record.id) as PeerState
     if (peerState.contestedDeath !== undefined && !supersedes(record, peerState.contestedDeath.record)) return
@@ -220,8 +225,8 @@ export class MemberTable {
   }
 
   /**
-   * Refutes an outdated or wrong record of this member with a higher incarnation. The record may call it dead, or may be
-   * from before a restart.
+   * Refutes an outdated or wrong record of this member by raising the incarnation above it. The record may declare this
+   * member dead, or date from before a restart.
    */
   #refute(record: MemberFields, records: readonly MemberFields[], nowMs: number): void {
     if (this.hasLeft || !this.#isCredible(record)) return
@@ -232,9 +237,8 @@ export class MemberTable {
   }
 
   /**
-   * Reports a death of this member to the driver, at most twice. The first report comes with the membership update
-   * about the death, and the second with the update that shows that others know of the refutation. Until then they went
-   * on without this member.
+   * Emits `declaredDead`, at most twice per death: when the death record arrives, and again when an update shows that
+   * the others have seen the refutation. Until that second moment, they were still operating without this member.
    */
   #reportOwnDeath(
     { id, instanceId, incarnation }: MemberFields,
@@ -261,7 +265,7 @@ export class MemberTable {
     this.#gossip(self)
   }
 
-  /** Nobody hears the peer any more. */
+  /** Marks the peer dead and gossips that. Called when neither this member nor an indirect probe can reach it. */
   declareDead(id: PeerId, nowMs: number): void {
     const dead = { ...(this.#view.get(id) as MemberRecord), status: 'dead' } as const
     this.#merge([dead], nowMs)
@@ -269,31 +273,32 @@ export class MemberTable {
   }
 
   /**
-   * Merges the record of a peer that has just been linked. A new member is gossiped, because this member is among the
-   * first to know it.
+   * Merges the record from the hello of a new link. This member is among the first to see a new member, so it gossips
+   * the record.
    *
-   * A newcomer may dial 100 members at once. If each told all others, that would make 10,000 messages. So in a large mesh
-   * the gossip waits for the next tick, and only the first member whose tick comes tells it.
+   * A newcomer may dial 100 members at once. If each of them gossiped to all others, that would be 10,000 messages. In
+   * a large mesh, the gossip therefore waits for the next tick, and is cancelled if another member sends it first.
    */
   mergeHello(record: MemberFields, nowMs: number): void {
     const before = this.#view.stateHash
     this.#merge([withoutFirstHand(record)], nowMs)
     if (this.#view.stateHash === before) return
     if (this.#view.present().length <= GOSSIP_AT_ONCE_MAX) return this.#gossip(record)
-    // A newcomer has no weight yet. The data members that it meets are new to nobody else.
+    // If this member has no weight yet, it is the newcomer, and the data members that it links to are already known to
+    // everyone else.
     const isWorthGossip = record.weight === 0 || this.#self.weight > 0
-    if (isWorthGossip && this.#unsent.size < UNSENT_MAX) this.#unsent.add(record.id)
+    if (isWorthGossip && this.#pendingGossip.size < PENDING_GOSSIP_MAX) this.#pendingGossip.add(record.id)
   }
 
-  /** Another member has gossiped these records, so this one need not. */
-  gossipHeard(records: readonly MemberFields[]): void {
-    for (const { id } of records) this.#unsent.delete(id)
+  /** Cancels the pending gossip about these members, because another member has already sent it. */
+  gossipReceived(records: readonly MemberFields[]): void {
+    for (const { id } of records) this.#pendingGossip.delete(id)
   }
 
-  gossipUnsent(): void {
-    if (this.#unsent.size === 0) return
-    this.#gossip(...[...this.#unsent].flatMap(id => this.#view.get(id) ?? []))
-    this.#unsent.clear()
+  flushGossip(): void {
+    if (this.#pendingGossip.size === 0) return
+    this.#gossip(...[...this.#pendingGossip].flatMap(id => this.#view.get(id) ?? []))
+    this.#pendingGossip.clear()
   }
 
   #gossip(...records: MemberRecord[]): void {
@@ -310,11 +315,15 @@ export class MemberTable {
   #updatePeerState(previous: MemberRecord | undefined, record: MemberRecord, nowMs: number): void {
     const peerState = this.peerStateOf(record, nowMs)
     peerState.addresses = record.addresses
-    if (!isPresent(record)) return void this.#departedSinceMs.set(record.id, nowMs)
-    // A member that is back is dialled at once, and no longer rarely.
+    if (!isPresent(record)) {
+      this.#departedSinceMs.set(record.id, nowMs)
+      return
+    }
+    // A member that has returned is dialled at once, regardless of its backoff.
     if (this.#departedSinceMs.delete(record.id)) {
       peerState.reportedBackAtMs = nowMs
-      // Others hear it. With its old silence, the next late answer to an inquiry would make it dead again.
+      // Others can reach the peer, so its silence restarts. Otherwise a late reply to an indirect probe would get it
+      // declared dead again.
       if (peerState.silentSinceMs !== undefined) peerState.silentSinceMs = nowMs
       peerState.nextDialAtMs = Math.min(peerState.nextDialAtMs, nowMs)
     }
@@ -323,7 +332,10 @@ export class MemberTable {
     if (peerState.isLinked) this.sendRefutedDeath(peerState)
   }
 
-  /** Tells the peer that others went on without it for a while. It may have changed its record without knowing that. */
+  /**
+   * Notifies the peer that it was considered dead for a while. It may have raised its incarnation for another reason,
+   * and so refuted the death without ever learning of it.
+   */
   sendRefutedDeath({ peer, refutedDeath }: PeerState): void {
     if (refutedDeath !== undefined) this.sendUpdates(peer, [refutedDeath.dead, refutedDeath.alive])
   }
@@ -332,7 +344,7 @@ export class MemberTable {
     const known = this.peerStates.get(record.id)
     if (known !== undefined) return known
     const peerState = new PeerState(record.id, record.addresses, nowMs, this.#firstDialMs(record))
-    // A client asks for a relay only when its dial has failed.
+    // A client cannot be dialled, and requests a relay only after its own dial has timed out. Its silence starts then.
     if (record.addresses.length === 0) peerState.silentSinceMs = nowMs + DIAL_STEP_MS_MAX
     this.peerStates.set(record.id, peerState)
     return peerState
@@ -341,13 +353,13 @@ export class MemberTable {
   #firstDialMs({ id, weight }: MemberRecord): number {
     const self = this.#self
     if (self.addresses.length === 0 || (self.weight === 0 && weight > 0)) return 0
-    if (self.weight > 0 && weight === 0) return NEWCOMER_DIALS_MS
+    if (self.weight > 0 && weight === 0) return NEWCOMER_DIAL_DELAY_MS
     return self.id < id ? 0 : FIRST_DIAL_DELAY_MS
   }
 
   /**
-   * Drops the records of members that departed more than a day ago. By then no member believes that they are alive.
-   * A peer without a record is forgotten when its next dial fails.
+   * Drops the records of members that departed more than a day ago. By then, no member still considers them alive. The
+   * state of a peer without a record is dropped when its next dial fails.
    */
   prune(nowMs: number): void {
     if (nowMs < this.#nextPruneAtMs) return

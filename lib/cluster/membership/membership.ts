@@ -1,6 +1,7 @@
 /**
- * Drives the membership protocol: passes events to it, and performs its effects. All decisions are made in `protocol.ts`.
- * This file has the dials, the gossip and the ticks. Each has a deadline, and none of them can block the others.
+ * Drives the membership protocol: feeds it events, and performs the effects that it returns. The decisions are made in
+ * `protocol.ts`. This file does the I/O: dials, gossip and the tick timer. Each of these is bounded in time, and none
+ * of them can block the others.
  */
 
 import { pause, within } from '../../base/async.ts'
@@ -25,16 +26,16 @@ import { type MembershipEvent, type MembershipProtocol, TICK_EVERY_MS } from './
 import { StarvationDetector } from './starvation-detector.ts'
 import type { MemberRecord, View } from './view.ts'
 
-/** After its announcement, a member waits at most this long for the others. So the whole join takes at most 10 s. */
+/** Maximum wait for the other members after this one has announced itself. It keeps the whole join within 10 s. */
 const JOIN_MS_MAX = 8_000
-/** By then, a member that sends nothing to any member is declared dead. */
+/** Cap on `sinceHeardMs`. A member that sends nothing to any peer is declared dead within this time. */
 const SINCE_LAST_FRAME_MS_MAX = 30_000
-/** A relay that has not made a link by then may still do so, and the next one is asked too. */
+/** How long to wait for one relay before the next one is tried too. The first attempt is not cancelled. */
 const RELAY_MS_MAX = 1_000
-/** A peer that wakes may answer a dial before it has read the pings on its link. */
+/** A peer that resumes after a stall may accept a dial before it reads its pings. It has this long to answer them. */
 const PONG_MS_MAX = 200
-/** With this factor for each tick, a delay of the event loop is forgotten in some ten seconds. */
-const DELAY_FADES = 0.95
+/** Decay of `eventLoopDelayMs` per tick. With this factor, a spike fades in about ten seconds. */
+const DELAY_DECAY = 0.95
 
 export interface MembershipDeps
   extends Pick<Runtime, 'mesh' | 'pubsub' | 'clock' | 'meshClock' | 'random' | 'stats' | 'log' | 'throttledLog'> {
@@ -46,26 +47,25 @@ export interface MembershipDeps
 
 export class Membership {
   readonly viewChanged = new Signal<{ readonly before: View; readonly after: View }>()
-  /** The peer has become a suspect, or answers again. */
+  /** A peer has become a suspect, or is no longer one. */
   readonly suspicion = new Signal<{ readonly peer: PeerId; readonly isSuspect: boolean }>()
   /** Others declared this member dead and took over its partitions. */
   readonly declaredDead = new Signal<{ readonly wasAsleep: boolean }>()
-  /** This member trusts its view again. */
+  /** This member trusts its view again after a stall (membership.md M6). */
   readonly certain = new Signal<{ readonly isLeftBehind: boolean }>()
-  /** The latest view. */
   view: View
   /** See `MembershipProtocol.certainUntilMs`. */
   certainUntilMs = Number.POSITIVE_INFINITY
   /**
-   * The wall clock at the last tick, or Infinity before the start. It goes on while a machine sleeps, and the monotonic
-   * clock pauses.
+   * The wall-clock time of the last tick, or Infinity before the start. It reveals a suspend of the machine, during
+   * which the monotonic clock stops.
    */
   tickedWallMs = Number.POSITIVE_INFINITY
-  /** How late the event loop of this process has run lately. */
+  /** The recent peak of this process's event loop delay. */
   eventLoopDelayMs = 0
-  /** The member in the thread of this process. A process with nobody else is alone (`thread: true`). */
+  /** The member in this process's data thread (`thread: true`). It does not count as another process. */
   companion: PeerId | undefined
-  /** Answers questions about peers. Only this class steps it. */
+  /** Read-only access to the protocol's state. Only this class calls `step`. */
   readonly peers: Omit<MembershipProtocol, 'step'>
   /** Only this class starts and stops it. */
   readonly discovery: Discovery
@@ -73,18 +73,18 @@ export class Membership {
   readonly #protocol: MembershipProtocol
   readonly #gossip: Gossip<MemberGossip>
   #hasJoined = false
-  /** The latest running dial to each member. */
+  /** The latest dial in flight to each peer. */
   readonly #latestDials = new Map<PeerId, symbol>()
-  /** The peers to which relays are asked for a link. */
-  readonly #askingRelays = new Set<PeerId>()
-  /** View syncs that callers wait for. */
+  /** The peers for which a relayed link is being requested. */
+  readonly #pendingRelays = new Set<PeerId>()
+  /** The view syncs that callers are waiting for, by peer. */
   readonly #runningSyncs = new Map<PeerId, { readonly promise: Promise<void>; readonly resolve: () => void }>()
   readonly #busyWarning: BusyWarning
   readonly #starvationDetector = new StarvationDetector()
   readonly #stopped = new AbortController()
   readonly #conditionWaiter: ConditionWaiter
   #unsubscribe: Cancel = () => {}
-  #disarmTick: Cancel = () => {}
+  #cancelTick: Cancel = () => {}
 
   constructor(deps: MembershipDeps, protocol: MembershipProtocol) {
     this.#deps = deps
@@ -96,7 +96,7 @@ export class Membership {
       ...deps,
       isKnown: (address, peer) => this.#isKnown(address, peer),
       isOther: peer => this.#isOther(peer),
-      others: () => this.#others,
+      others: () => this.#otherMemberCount,
       onRoundOver: () => this.#conditionWaiter.recheck()
     })
     this.#busyWarning = new BusyWarning(deps.log)
@@ -111,50 +111,63 @@ export class Membership {
   }
 
   /**
-   * Announces this member, and waits until it knows the others. Its weight is 0 until then, so that it has no partitions.
+   * Announces this member, and waits until it is linked to the others and their views agree. Until then its weight is
+   * 0, so it owns no partitions (placement.md S2).
    */
   async join(addresses: readonly Address[]): Promise<void> {
     this.#step({ type: 'listening', addresses })
     this.#unsubscribe = this.#gossip.listen(message => this.#step({ type: 'gossip', ...message }))
     this.tickedWallMs = this.#deps.clock.wall()
-    this.#tickLater(this.#deps.clock.cpuMs())
+    this.#scheduleTick(this.#deps.clock.cpuMs())
     await this.discovery.start(addresses)
-    // A broken path must not keep this member out for ever.
+    // The wait has a timeout, so that one unreachable member cannot block the join forever.
     await this.#conditionWaiter.until(() => this.#isComplete(), { timeoutMs: JOIN_MS_MAX })
     this.#hasJoined = true
     this.#conditionWaiter.recheck()
   }
 
-  /** From now on, this member has partitions. `placementId`: the member whose partitions it has, if it has come back. */
+  /**
+   * Sets the weight, which assigns partitions to this member. A member that has restored persisted files passes the
+   * `placementId` of their previous owner, and so gets the same partitions.
+   */
   takeWeight(weight: number, placementId = ''): void {
     const servesSinceMs = Math.min(this.#protocol.servesSinceMs, this.#deps.meshClock.now())
     this.#step({ type: 'weighed', change: { weight, placementId, servesSinceMs } })
   }
 
-  /** The mesh clock has gone back. A start in the future would hide the next one from other regions (regions.md R8). */
+  /**
+   * Called when the mesh clock was set back. A `servesSinceMs` that is now in the future would hide the next restart
+   * from other regions, so it is moved back too (regions.md R8).
+   */
   rewind(): void {
     const { weight, servesSinceMs } = this.#protocol.self
     const nowMs = this.#deps.meshClock.now()
     if (weight > 0 && servesSinceMs > nowMs) this.#step({ type: 'weighed', change: { servesSinceMs: nowMs } })
   }
 
-  /** Tells the others which weight this member will have. They copy records for that (replication.md P5). */
+  /** Announces this member's future weight, so that the others copy records to it in advance (replication.md P5). */
   planWeight(nextWeight: number): void {
     this.#step({ type: 'weighed', change: { nextWeight } })
   }
 
-  /** From now on, this member has no partitions. It stays present, so a link that breaks is made again (replication.md P6). */
+  /**
+   * Gives up this member's partitions. It stays in the view while it hands its records over, so a link that breaks is
+   * re-established (replication.md P6).
+   */
   resign(): void {
     this.#step({ type: 'resign' })
   }
 
-  /** Says goodbye, and waits up to `timeoutMs` for the answers. `hasHandedOver`: other members have all its records. */
+  /**
+   * Announces that this member has left, and waits up to `timeoutMs` for the peers to acknowledge it. `hasHandedOver`
+   * is true if other members have all its records.
+   */
   async leave(timeoutMs: number, hasHandedOver: boolean): Promise<void> {
     this.#step({ type: 'leave', hasHandedOver })
     await this.#conditionWaiter.until(() => this.#protocol.isLeaveAcknowledged(), { timeoutMs })
   }
 
-  /** The goodbye of a process that is exiting: it posts the messages, and neither gossips nor calls a listener. */
+  /** Like `leave`, for a process that is exiting. It only posts the messages: no gossip, no listeners, no wait. */
   leaveAtExit(): void {
     const effects = this.#protocol.step({ type: 'leave', hasHandedOver: true }, this.#deps.clock.monotonic())
     for (const effect of effects) if (effect.type === 'send') this.#perform(effect)
@@ -163,13 +176,13 @@ export class Membership {
   async stop(): Promise<void> {
     this.#stopped.abort()
     this.#unsubscribe()
-    this.#disarmTick()
+    this.#cancelTick()
     this.#conditionWaiter.recheck()
     for (const peer of [...this.#runningSyncs.keys()]) this.#viewSyncEnded(peer)
     await this.discovery.stop()
   }
 
-  /** `relay` is the member that passes the bytes of this link on. */
+  /** `relay` is the member that forwards the link's bytes, if the link is not direct. */
   linkUp(peer: PeerId, hello: MessageOf<'hello'>, relay?: PeerId): void {
     this.#step({ type: 'linkUp', peer, record: hello.record, relay })
   }
@@ -178,12 +191,12 @@ export class Membership {
     this.#step({ type: 'linkDown', peer })
   }
 
-  /** A link closed before both sides had said hello. */
+  /** A link closed before both sides had exchanged hellos. */
   linkRefused(peer: PeerId): void {
     this.#step({ type: 'linkRefused', peer })
   }
 
-  /** A call to the peer was not answered in time. */
+  /** A call to the peer timed out. */
   unanswered(peer: PeerId): void {
     this.#step({ type: 'unanswered', peer })
   }
@@ -194,8 +207,8 @@ export class Membership {
   }
 
   /**
-   * The time since the last bytes from the peer, at most 30 seconds. A longer silence means that the path broke before
-   * the peer died.
+   * The time since bytes were last received from the peer, capped at 30 s. A longer silence means that the path broke
+   * before the peer died.
    */
   sinceHeardMs(peer: PeerId): number {
     const lastReceivedAtMs = this.#protocol.lastReceivedAtMs(peer)
@@ -204,7 +217,7 @@ export class Membership {
       : Math.min(this.#deps.clock.monotonic() - lastReceivedAtMs, SINCE_LAST_FRAME_MS_MAX)
   }
 
-  /** Makes the views of this member and the peer equal, after the peer has reported that they differ. Never rejects. */
+  /** Syncs views with a peer that has reported a different one. Concurrent callers share one sync. Never rejects. */
   syncViewWith(peer: PeerId): Promise<void> {
     const running = this.#runningSyncs.get(peer)
     if (running !== undefined) return running.promise
@@ -218,36 +231,39 @@ export class Membership {
     return promise
   }
 
-  /** Resolves when a peer that counts as dead has refuted that. Undefined if it counts as alive. */
+  /**
+   * If the peer is marked dead but has a link, returns a promise that resolves when it has refuted its death, or the
+   * wait has timed out. Otherwise returns undefined.
+   */
   whenRefuted(peer: PeerId): Promise<void> | undefined {
-    return this.#protocol.hasToRefute(peer) ? this.#waitForRefutation(peer) : undefined
+    return this.#protocol.isAwaitingRefutation(peer) ? this.#waitForRefutation(peer) : undefined
   }
 
-  /** The view sync tells the peer what it counts as. Its refutation comes after that. */
+  /** The peer learns from the view sync that it is marked dead, so the refutation can only follow the sync. */
   async #waitForRefutation(peer: PeerId): Promise<void> {
     const sinceMs = this.#deps.clock.monotonic()
     await this.syncViewWith(peer)
     const timeoutMs = REFUTE_MS_MAX - (this.#deps.clock.monotonic() - sinceMs)
-    await this.#conditionWaiter.until(() => !this.#protocol.hasToRefute(peer), { timeoutMs })
+    await this.#conditionWaiter.until(() => !this.#protocol.isAwaitingRefutation(peer), { timeoutMs })
   }
 
   /**
-   * Resolves when this member has joined and `count` gives at least `members`. All members must be linked to this one and
-   * hold the same view.
+   * Resolves when this member has joined, `count` returns at least `members`, and all members are linked to this one
+   * and have the same view.
    */
   async whenReady(members: number, count: () => number, options: WaitOptions): Promise<void> {
     const isReady = (): boolean => this.#hasJoined && this.#isComplete() && count() >= members
     if (!(await this.#conditionWaiter.until(isReady, options)))
-      throw this.#notReady(count(), members, options.timeoutMs as number)
+      throw this.#notReadyError(count(), members, options.timeoutMs as number)
     if (this.#stopped.signal.aborted)
       throw new MeshError('ERR_MESH_LEFT', `This member has left the mesh '${this.#deps.mesh}' before it was ready.`)
   }
 
   /**
-   * True if all members are linked and hold the same view.
+   * True if all members are linked and have the same view.
    *
-   * Without a data member in another process, this one may not have found the mesh yet. Then each address from
-   * discovery must first answer or refuse.
+   * If the view has no data member in another process, this member may not have found the mesh yet. In that case, every
+   * address from discovery must first have answered or refused the connection.
    */
   #isComplete(): boolean {
     if (!this.#protocol.isAgreed()) return false
@@ -255,7 +271,7 @@ export class Membership {
     return hasOtherDataMember || !(this.discovery.mayOthersExist || this.#deps.links.isGreeting)
   }
 
-  #notReady(present: number, members: number, timeoutMs: number): MeshError {
+  #notReadyError(present: number, members: number, timeoutMs: number): MeshError {
     let why = ''
     if (!this.#protocol.isAgreed()) why = ', and they do not agree yet'
     else if (!this.#isComplete()) why = ', and an address that was named is silent'
@@ -267,8 +283,9 @@ export class Membership {
 
   #step(event: MembershipEvent): void {
     if (this.#stopped.signal.aborted) return
-    // After a sleep, a frame may come before the tick. The losses that it tells count together with the stall (requests.md Q8).
-    this.#noticeLapse()
+    // After a suspend, a frame may arrive before the next tick. The stall is detected first, so that the deaths which
+    // the frame reports count as lost together with it (requests.md Q8).
+    this.#detectWallClockStall()
     const effects = this.#protocol.step(event, this.#deps.clock.monotonic())
     this.view = this.#protocol.view
     this.certainUntilMs = this.#protocol.certainUntilMs
@@ -277,8 +294,11 @@ export class Membership {
     this.#conditionWaiter.recheck()
   }
 
-  /** Callers wait by the same rule (`Topology.isCertain`), and only the end of an uncertainty wakes them. */
-  #noticeLapse(): void {
+  /**
+   * Detects a stall by the wall clock. `Topology.isCertain` blocks callers by the same rule, and they are only woken
+   * when the protocol becomes certain again, so the protocol must see every such stall.
+   */
+  #detectWallClockStall(): void {
     const wallMs = this.#deps.clock.wall()
     if (wallMs - this.tickedWallMs < LEASE_MS) return
     this.tickedWallMs = wallMs
@@ -291,16 +311,17 @@ export class Membership {
         void this.#dial(effect.peer, this.discovery.knownAddresses.worthDialling(effect.addresses, effect.hasDeparted))
         return
       case 'relay':
-        void this.#relay(effect.peer, effect.relays)
+        void this.#requestRelay(effect.peer, effect.relays)
         return
       case 'send':
-        // A message that finds no link or no buffer space is lost. The protocol repeats it or does without it.
+        // The message is dropped if there is no link or no buffer space. The protocol retries, or tolerates the loss.
         this.#deps.outbox.post(effect.peer, 0, effect.message)
         return
       case 'close':
         return this.#deps.transport.close(effect.peer, effect.reason)
       case 'gossip':
-        // Others refuse the clock of this member. Its gossip would still put it into their views, with partitions.
+        // If the others reject this member's clock, it must not gossip: that would still add it to their views, and
+        // assign partitions to it.
         if (this.#deps.links.clockRefusal !== undefined) return
         return this.#gossip.tell({ teller: this.self.id, records: effect.records })
       case 'viewSyncEnded':
@@ -318,7 +339,10 @@ export class Membership {
     }
   }
 
-  /** Without a data member, this one can serve nothing. The next one may not know of it, and cannot dial a client. */
+  /**
+   * A member of weight 0 cannot serve any call once the last data member is gone. The next data member may not know of
+   * it, and cannot dial a client, so discovery runs sooner.
+   */
   #viewChanged(change: { readonly before: View; readonly after: View }): void {
     const hasLostAll = change.before.dataMembers().length > 0 && change.after.dataMembers().length === 0
     if (hasLostAll && this.self.weight === 0) this.discovery.hurry()
@@ -333,7 +357,7 @@ export class Membership {
     this.#latestDials.set(peer, dial)
     const failure = await this.#dialEach(peer, addresses, anew, isLatest)
     if (failure === undefined && hasSilentLink) await pause(this.#deps.clock, PONG_MS_MAX)
-    // The result of a dial is worthless once a later one has replaced it.
+    // A later dial has superseded this one.
     if (!isLatest()) return
     this.#latestDials.delete(peer)
     if (failure !== undefined) {
@@ -352,7 +376,7 @@ export class Membership {
     warnOfBrokenPath(this.#deps.throttledLog, { peer, names, failed })
   }
 
-  /** Dials the addresses one after the other. Undefined if the peer has answered, which also shows as a new link. */
+  /** Dials the addresses in order. Returns undefined if the peer answered; a new link is reported through `linkUp`. */
   async #dialEach(
     peer: PeerId,
     addresses: readonly Address[],
@@ -361,7 +385,7 @@ export class Membership {
   ): Promise<{ failed: ReadonlyMap<Address, string>; foundOther: boolean; hasExited: boolean } | undefined> {
     const failed = new Map<Address, string>()
     let foundOther = false
-    // Without an address, nobody can tell.
+    // Without an address to dial, there is no evidence that the process has exited.
     let hasExited = addresses.length > 0
     for (const address of addresses) {
       if (!isLatest()) break
@@ -379,10 +403,10 @@ export class Membership {
     return { failed, foundOther, hasExited }
   }
 
-  /** Asks one relay after the other until one has made the link. The protocol asks again if none can. */
-  async #relay(peer: PeerId, relays: readonly PeerId[]): Promise<void> {
-    if (this.#askingRelays.has(peer)) return
-    this.#askingRelays.add(peer)
+  /** Tries the relays in order until one establishes the link. If none does, the protocol retries later. */
+  async #requestRelay(peer: PeerId, relays: readonly PeerId[]): Promise<void> {
+    if (this.#pendingRelays.has(peer)) return
+    this.#pendingRelays.add(peer)
     for (const relay of relays) {
       if (this.#protocol.isLinked(peer) || this.#stopped.signal.aborted) break
       const link = this.#deps.transport.connectThrough(relay, peer).then(
@@ -394,7 +418,7 @@ export class Membership {
       )
       if (await within(this.#deps.clock, RELAY_MS_MAX, link)) break
     }
-    this.#askingRelays.delete(peer)
+    this.#pendingRelays.delete(peer)
   }
 
   #viewSyncEnded(peer: PeerId): void {
@@ -402,30 +426,33 @@ export class Membership {
     this.#runningSyncs.delete(peer)
   }
 
-  #tickLater(processorBeforeMs: number): void {
+  #scheduleTick(cpuBeforeMs: number): void {
     const { clock } = this.#deps
     const sinceMs = clock.monotonic()
-    this.#disarmTick = clock.after(TICK_EVERY_MS, () => {
+    this.#cancelTick = clock.after(TICK_EVERY_MS, () => {
       const nowMs = clock.monotonic()
       const cpuMs = clock.cpuMs()
       const lateMs = nowMs - sinceMs - TICK_EVERY_MS
-      const computedMs = cpuMs - processorBeforeMs
-      const graceMs = this.#starvationDetector.ticked(lateMs, computedMs, nowMs)
-      this.eventLoopDelayMs = Math.max(lateMs, this.eventLoopDelayMs * DELAY_FADES)
-      // Nobody waits for a member without keys, or for one that is alone.
-      if (this.self.weight > 0 && this.view.present().length > 1) this.#busyWarning.ticked(lateMs, computedMs, nowMs)
-      if (graceMs > 0 && this.#others > 0) this.#busyWarning.starved()
-      this.#noticeLapse()
+      const cpuUsedMs = cpuMs - cpuBeforeMs
+      const graceMs = this.#starvationDetector.ticked(lateMs, cpuUsedMs, nowMs)
+      this.eventLoopDelayMs = Math.max(lateMs, this.eventLoopDelayMs * DELAY_DECAY)
+      // Delays only affect others if this member has partitions and is not alone.
+      if (this.self.weight > 0 && this.view.present().length > 1) this.#busyWarning.ticked(lateMs, cpuUsedMs, nowMs)
+      if (graceMs > 0 && this.#otherMemberCount > 0) this.#busyWarning.starved()
+      this.#detectWallClockStall()
       this.tickedWallMs = clock.wall()
       this.#deps.meshClock.steer(nowMs, this.tickedWallMs)
-      this.#stepHeard(sinceMs)
-      this.#step({ type: 'tick', awaited: this.#conditionWaiter.isAnyOpen || this.#runningSyncs.size > 0, graceMs })
-      if (!this.#stopped.signal.aborted) this.#tickLater(cpuMs)
+      this.#reportReceivedBytes(sinceMs)
+      this.#step({ type: 'tick', awaited: this.#conditionWaiter.hasWaiters || this.#runningSyncs.size > 0, graceMs })
+      if (!this.#stopped.signal.aborted) this.#scheduleTick(cpuMs)
     })
   }
 
-  /** Links note when bytes arrive, because a step each time would cost more than a frame. */
-  #stepHeard(sinceMs: number): void {
+  /**
+   * Reports the peers that have sent bytes since the last tick. `Links` only records the arrival times, because a
+   * protocol step per frame would cost more than the frame itself.
+   */
+  #reportReceivedBytes(sinceMs: number): void {
     const { links } = this.#deps
     for (const peer of links.heardSince(sinceMs)) this.#step({ type: 'heard', peer, atMs: links.heardAtMs(peer) })
   }
@@ -435,17 +462,21 @@ export class Membership {
   }
 
   /** The number of members in other processes. */
-  get #others(): number {
+  get #otherMemberCount(): number {
     return this.view.present().filter(({ id }) => this.#isOther(id)).length
   }
 
   /**
-   * The protocol dials the members of the view. A member may also have answered at an address that is not in its
-   * record. If this member itself has answered there, a load balancer may choose another one next time.
+   * True if discovery need not dial this address, because the protocol already dials the members of the view.
+   *
+   * `peer` is the member that last answered at the address, which need not be in its record. If that was this member
+   * itself, the address may be a load balancer that picks another member next time, so it is dialled while this member
+   * is alone.
    */
   #isKnown(address: Address, peer: PeerId | undefined): boolean {
-    if (peer !== undefined && (peer === this.self.id ? this.#others > 0 : this.#protocol.isLinked(peer))) return true
-    // A starved member has time for few dials, so it leaves the dead to the protocol too.
+    if (peer !== undefined && (peer === this.self.id ? this.#otherMemberCount > 0 : this.#protocol.isLinked(peer)))
+      return true
+    // A starved member can afford only few dials, so it leaves the dials to dead members to the protocol too.
     const members = this.#protocol.isStarved
       ? [...this.view.records.values()].filter(({ status }) => status !== 'left')
       : this.view.present()

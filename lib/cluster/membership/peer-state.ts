@@ -1,16 +1,16 @@
 /**
- * The state of one peer as this member sees it: its link, dials, pings and view syncs. The view has what the mesh knows
- * of the peer.
+ * This member's local state for one peer: its link, dials, pings and view syncs. What the members share about the peer
+ * is in the view.
  */
 import type { Address, PeerId } from '../../base/ports/transport.ts'
 import type { MemberRecord } from './view.ts'
 
-/**
- * A member that has not answered for this long counts for nothing. The same holds for this member itself, if it stood
- * still for as long.
- */
+/** A peer that is silent for this long becomes a suspect. A member that stalls for this long distrusts its view. */
 export const LEASE_MS = 2_500
-/** Nobody takes the place of a silent member before. So a member that wakes has stopped to trust itself first. */
+/**
+ * A peer that is silent for this long is declared dead. This exceeds `LEASE_MS`, so a stalled member distrusts its view
+ * before the others can take over its partitions.
+ */
 export const TAKEOVER_MS = 3_000
 
 export class PeerState {
@@ -23,32 +23,34 @@ export class PeerState {
   linkedAtMs = 0
   dialFailures = 0
   /**
-   * Since the last link, the host of the peer has refused a connection, or another process has answered there. So the
-   * process has exited, and is not cut off.
+   * True if, since the last link, every address of the peer has refused a connection or was answered by another
+   * process. The peer has then exited, and is not merely cut off.
    */
   hasExited = false
   nextDialAtMs: number
-  /** The time of the last report by another member that the peer is back. */
+  /** When another member last reported that the peer has returned. */
   reportedBackAtMs = Number.NEGATIVE_INFINITY
 
   lastReceivedAtMs = 0
-  /** The time of the first ping without an answer, or of the loss of the link. Undefined if the peer answers. */
+  /** When the first unanswered ping was sent, or the link was lost. Undefined while the peer responds. */
   silentSinceMs: number | undefined
-  /** The peer was silent for `LEASE_MS`, and nobody hears it. */
+  /** The peer has been silent for `LEASE_MS`, and no indirect probe has reached it. */
   isSuspect = false
   lastPingAtMs = Number.NEGATIVE_INFINITY
-  /** When the first ping left since the last pong. */
-  askedAtMs: number | undefined
-  /** The peer has accepted a frame that left at this time. Its own frames do not prove that. */
+  /** When the first ping since the last pong was sent. */
+  oldestPingAtMs: number | undefined
+  /**
+   * The send time of the latest frame that the peer is known to have accepted. Frames from the peer do not prove that.
+   */
   acceptedAtMs = Number.NEGATIVE_INFINITY
   inquiry: Inquiry | undefined
   lastInquiryAtMs = Number.NEGATIVE_INFINITY
-  /** Whether others heard the peer when they were last asked. Undefined if it was not necessary to ask. */
-  isHeardByOthers: boolean | undefined
-  /** Members that asked this one to probe the peer, with the time when their question expires. */
+  /** Whether the last inquiry reached the peer. Undefined if none has ended during this silence. */
+  isReachedByOthers: boolean | undefined
+  /** The members that have requested an indirect probe of this peer, each with the deadline of its probe. */
   readonly probeDeadlines = new Map<PeerId, number>()
 
-  /** The last death of the peer that it refuted: the record of the death, and the one that refuted it. */
+  /** The last death that the peer has refuted: the death record, and the record that superseded it. */
   refutedDeath: { readonly dead: MemberRecord; readonly alive: MemberRecord } | undefined
 
   /** A report that the peer is dead, although its link works. The peer can refute it until `untilMs`. */
@@ -61,12 +63,12 @@ export class PeerState {
   viewHash: number | undefined
   stateHash: number | undefined
   runningSync: RunningSync | undefined
-  isSyncWanted = false
+  isSyncPending = false
   lastSyncAtMs = Number.NEGATIVE_INFINITY
-  /** The hashes of both views when the last sync began. */
+  /** The hashes of both views when the last sync began. If they have not changed since, that sync had no effect. */
   lastSyncHashes = ''
-  syncPauseMs = 0
-  syncPausedUntilMs = 0
+  syncBackoffMs = 0
+  syncBackoffUntilMs = 0
 
   constructor(peer: PeerId, addresses: readonly Address[], nowMs: number, firstDialMs: number) {
     this.peer = peer
@@ -75,20 +77,20 @@ export class PeerState {
     this.nextDialAtMs = nowMs + firstDialMs
   }
 
-  /** 0 if the peer answers. */
+  /** How long the peer has been silent, or 0 while it responds. */
   silentMs(nowMs: number): number {
     return nowMs - (this.silentSinceMs ?? nowMs)
   }
 }
 
-/** Other members are asked whether they can reach a peer. */
+/** One round of indirect probes: other members ping a silent peer on behalf of this one. */
 export interface Inquiry {
   untilMs: number
-  /** Members that have not answered yet. */
+  /** The members that have not replied yet. */
   readonly waitingFor: Set<PeerId>
 }
 
-/** A view sync that this member began. */
+/** A view sync in flight that this member has started. */
 export interface RunningSync {
   readonly round: number
   readonly sinceMs: number

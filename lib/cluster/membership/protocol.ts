@@ -1,13 +1,13 @@
 /**
- * The membership protocol as a pure step: an event goes in, and effects come out. The step does no I/O, and the time is
- * an argument. `membership.ts` performs the effects, in production and in the simulator.
+ * The membership protocol as a pure state machine: `step` takes an event and the current time, and returns effects. It
+ * does no I/O. `membership.ts` performs the effects, both in production and in the simulator.
  *
- *              ┌─▶ Reconnects       dials peers without a link
- *   event ─────┼─▶ FailureDetector  finds dead members          ─▶ MemberTable ─▶ effects
- *              └─▶ ViewSync         makes views equal
+ *              ┌─▶ Reconnector      dials peers without a link
+ *   event ─────┼─▶ FailureDetector  detects dead members        ─▶ MemberTable ─▶ effects
+ *              └─▶ ViewSync         reconciles views
  *
- * Every member keeps a link to every other one. A member that is wrongly called dead raises its incarnation and is alive
- * again (membership.md M5).
+ * Every member keeps a link to every other one. A member that is wrongly declared dead refutes that by raising its
+ * incarnation (membership.md M5).
  */
 import type { Stats } from '../../base/observe/stats.ts'
 import type { Random } from '../../base/ports/runtime.ts'
@@ -17,47 +17,47 @@ import { FailureDetector } from './failure-detector.ts'
 import { type Effect, MemberTable } from './member-table.ts'
 import { LEASE_MS, type PeerState } from './peer-state.ts'
 import { Reconnector } from './reconnector.ts'
-import { canMeet, type MemberRecord, type View } from './view.ts'
+import { canLink, type MemberRecord, type View } from './view.ts'
 import { ViewSync } from './view-sync.ts'
 
 export const TICK_EVERY_MS = 200
 /**
- * The time between pings to a peer that has not answered yet. They are sent while a caller waits for equal views, or
- * while this member leaves.
+ * The interval at which a peer is pinged while a caller waits for its view to match, or while this member waits for it
+ * to acknowledge a leave.
  */
 const URGENT_PING_EVERY_MS = 400
 const PINGS_PER_TICK_MAX = 64
 
 export type MembershipEvent =
   | { type: 'listening'; addresses: readonly Address[] }
-  /** This member takes a share of the partitions, or plans to. */
+  /** This member's weight, or its planned weight, has changed. */
   | { type: 'weighed'; change: Partial<Pick<MemberRecord, 'weight' | 'nextWeight' | 'placementId' | 'servesSinceMs'>> }
-  /** This member gives its partitions up. It keeps its links until it leaves. */
+  /** This member gives up its partitions. It keeps its links until it leaves. */
   | { type: 'resign' }
   | { type: 'linkUp'; peer: PeerId; record: MemberFields; relay?: PeerId | undefined }
   | { type: 'linkRefused'; peer: PeerId }
   | { type: 'linkDown'; peer: PeerId }
-  /** The latest bytes of the peer came at `atMs`. */
+  /** Bytes were last received from the peer at `atMs`. */
   | { type: 'heard'; peer: PeerId; atMs: number }
   /** The hash of the peer's view has changed, or differs from that of this member. */
   | { type: 'viewHash'; peer: PeerId; viewHash: number }
-  /** A call of the application to this peer was not answered in time. */
+  /** An application call to this peer timed out. */
   | { type: 'unanswered'; peer: PeerId }
   | { type: 'message'; peer: PeerId; message: MembershipMessage }
   | { type: 'gossip'; teller: PeerId; records: readonly MemberFields[] }
   /**
-   * `foundOther`: another member has answered at an address. `hasExited`: each address has refused, or has another
-   * member.
+   * `foundOther`: a different member answered at one of the addresses. `hasExited`: every address refused the
+   * connection, or was answered by a different member.
    */
   | { type: 'dialFailed'; peer: PeerId; foundOther: boolean; hasExited: boolean }
-  /** A peer whose link is silent has answered a dial. */
+  /** A peer whose link is silent has accepted a dial. */
   | { type: 'dialAnswered'; peer: PeerId }
-  /** A caller waits until the views of this member and the peer are equal. */
+  /** A caller requests a view sync with the peer, and waits for it. */
   | { type: 'syncView'; peer: PeerId }
-  /** `awaited`: a caller waits until other members hold the same view. `graceMs`: see `starvation-detector.ts`. */
+  /** `awaited`: a caller is waiting for the views to agree. `graceMs`: see `starvation-detector.ts`. */
   | { type: 'tick'; awaited: boolean; graceMs: number }
   | { type: 'leave'; hasHandedOver: boolean }
-  /** The last tick is `LEASE_MS` ago by the wall clock. The monotonic clock does not show a sleep of the machine. */
+  /** `LEASE_MS` have passed on the wall clock since the last tick. The monotonic clock would miss a suspend. */
   | { type: 'lapsed' }
 
 export class MembershipProtocol {
@@ -67,8 +67,8 @@ export class MembershipProtocol {
   readonly #viewSync: ViewSync
   readonly #minMembers: number
   #tickedAtMs: number
-  /** The view of the last tick that heard enough members (`minMembers`). */
-  #viewOfEnough: View | undefined
+  /** The view at the last tick, if `minMembers` members were responding then. */
+  #viewWithMinMembers: View | undefined
 
   constructor(deps: { self: MemberRecord; random: Random; stats: Stats; nowMs: number; minMembers: number }) {
     this.#memberTable = new MemberTable(deps.self, deps.random, deps.stats)
@@ -88,8 +88,8 @@ export class MembershipProtocol {
   }
 
   /**
-   * Until then no other member can have declared this one dead. Each tick moves the time on, so a stalled member passes
-   * it. A member that is alone has nobody to ask.
+   * The time until which no other member can have declared this one dead. Every tick extends it, so it passes only
+   * during a stall. It is unlimited for a member that is alone.
    */
   get certainUntilMs(): number {
     if (this.view.present().length < 2) return Number.POSITIVE_INFINITY
@@ -97,8 +97,8 @@ export class MembershipProtocol {
   }
 
   /**
-   * Since when the mesh serves without a break, by the mesh clock (persistence.md D2). `Infinity` if it does not serve. A data
-   * member without a link may have exited long ago.
+   * The mesh-clock time since which the mesh has been serving without interruption (persistence.md D2), or `Infinity`
+   * if it is not serving. Data members without a link are ignored, because they may have exited long ago.
    */
   get servesSinceMs(): number {
     let earliestMs = Number.POSITIVE_INFINITY
@@ -111,19 +111,22 @@ export class MembershipProtocol {
     return this.#memberTable.peerStates.get(peer)?.isLinked === true
   }
 
-  /** The peer has said goodbye, or its process has certainly exited. Otherwise it may only be cut off. */
+  /** True if the peer has left, or its process has certainly exited. Any other absent peer may only be cut off. */
   hasExited(peer: PeerId): boolean {
     return this.view.get(peer)?.status === 'left' || this.#memberTable.peerStates.get(peer)?.hasExited === true
   }
 
-  /** Listening members that accepted a frame of this one lately, and itself if it listens. In doubt, it hears nobody. */
+  /**
+   * Counts the listening members that have acknowledged a frame sent in the last `LEASE_MS`, plus this member if it
+   * listens. While this member distrusts its view, no peer counts.
+   */
   membersHeard(nowMs: number, view = this.view): number {
     const { peerStates, self } = this.#memberTable
     let heard = self.addresses.length > 0 ? 1 : 0
     if (this.#viewSync.isInDoubt) return heard
     for (const { id } of view.listening()) {
       const peerState = id === self.id ? undefined : peerStates.get(id)
-      // The successor of a process that has exited may be here already, with a new id.
+      // An exited process must not count, because its successor may already be in the view under a new id.
       if (peerState?.hasExited === false && peerState.acceptedAtMs > nowMs - LEASE_MS) heard++
     }
     return heard
@@ -142,17 +145,17 @@ export class MembershipProtocol {
     return this.#memberTable.peerStates.get(peer)?.lastReceivedAtMs ?? 0
   }
 
-  /** True if the peer counts as dead, although it has a link. It will refute that in a moment. */
-  hasToRefute(peer: PeerId): boolean {
+  /** True if the peer is marked dead although it has a link, so that a refutation is expected shortly. */
+  isAwaitingRefutation(peer: PeerId): boolean {
     return this.view.get(peer)?.status === 'dead' && this.isLinked(peer)
   }
 
-  /** The peer has not answered for `LEASE_MS`, and nobody hears it. */
+  /** True if the peer has been silent for `LEASE_MS`, and no indirect probe has reached it. */
   isSuspect(peer: PeerId): boolean {
     return this.#memberTable.peerStates.get(peer)?.isSuspect === true
   }
 
-  /** The peer has no link, or has not answered its last ping yet. */
+  /** True if the peer has no link, or its last ping is still unanswered. */
   isSilent(peer: PeerId): boolean {
     return this.#memberTable.peerStates.get(peer)?.silentSinceMs !== undefined
   }
@@ -163,29 +166,34 @@ export class MembershipProtocol {
   }
 
   /**
-   * True if all members are alive, are linked to this one, and hold the same view. Its hash leaves out members of weight
-   * 0, which only a sync brings. A client waits for that, because it may list the members and exit at once.
+   * True if all present members are linked to this one, are not suspects, and have the same view hash.
+   *
+   * That hash omits members of weight 0, which only a view sync delivers. A client may list the members and exit at
+   * once, so it also waits for its syncs in flight.
    */
   isAgreed(): boolean {
     const isClient = this.self.addresses.length === 0
     return this.view.present().every(member => {
-      if (member.id === this.self.id || !canMeet(member, this.self)) return true
+      if (member.id === this.self.id || !canLink(member, this.self)) return true
       const peerState = this.#memberTable.peerStates.get(member.id)
       if (isClient && peerState?.runningSync !== undefined) return false
       return peerState?.isLinked === true && !peerState.isSuspect && this.#viewSync.hasSameView(peerState)
     })
   }
 
-  /** True if all linked peers have answered since this member left. A dead one does not count: it may hang with its link open. */
+  /**
+   * True if every linked peer has answered a ping since this member left. Peers that are marked dead are skipped,
+   * because they may hang with their link open.
+   */
   isLeaveAcknowledged(): boolean {
     return this.#memberTable
       .linked()
-      .every(({ peer, hasAcknowledgedLeave }) => hasAcknowledgedLeave || this.hasToRefute(peer))
+      .every(({ peer, hasAcknowledgedLeave }) => hasAcknowledgedLeave || this.isAwaitingRefutation(peer))
   }
 
   /**
-   * The effects of an event, in the order in which to perform them. A change of the view comes first, because the other
-   * effects rely on it.
+   * Applies an event, and returns its effects in the order in which they must be performed. A view change comes first,
+   * because the other effects rely on it.
    */
   step(event: MembershipEvent, nowMs: number): Effect[] {
     const before = this.view
@@ -209,8 +217,9 @@ export class MembershipProtocol {
       case 'linkRefused':
         return this.#withPeer(event.peer, peerState => {
           this.#reconnector.dialFailed(peerState, nowMs)
-          // The peer may be in the view by gossip alone. It answers each dial, so it would never be suspected.
-          this.#failureDetector.fallSilent(peerState, nowMs)
+          // The peer may have entered the view through gossip alone. It accepts every dial, so unless a refused link
+          // counts as silence, it would never be suspected.
+          this.#failureDetector.markSilent(peerState, nowMs)
         })
       case 'linkDown':
         return this.#withPeer(event.peer, peerState => this.#linkDown(peerState, nowMs))
@@ -223,7 +232,7 @@ export class MembershipProtocol {
       case 'message':
         return this.#withPeer(event.peer, peerState => this.#handleMessage(peerState, event.message, nowMs))
       case 'gossip':
-        this.#memberTable.gossipHeard(event.records)
+        this.#memberTable.gossipReceived(event.records)
         this.#merge(event.teller, event.records, nowMs)
         return
       case 'dialFailed':
@@ -238,16 +247,17 @@ export class MembershipProtocol {
       case 'leave':
         return this.#leave(event.hasHandedOver, nowMs)
       case 'lapsed':
-        // The monotonic clock may have shown the same stall already.
-        return this.#memberTable.stallEndedAtMs === nowMs ? undefined : this.#distrustSelf(nowMs)
+        // `step` may just have detected the same stall by the monotonic clock.
+        if (this.#memberTable.stallEndedAtMs !== nowMs) this.#distrustView(nowMs)
+        return
       default:
         event satisfies never
     }
   }
 
-  #withPeer(peer: PeerId, act: (peerState: PeerState) => void): void {
+  #withPeer(peer: PeerId, action: (peerState: PeerState) => void): void {
     const peerState = this.#memberTable.peerStates.get(peer)
-    if (peerState !== undefined) act(peerState)
+    if (peerState !== undefined) action(peerState)
   }
 
   #updateSelf(change: Partial<MemberRecord>): void {
@@ -262,7 +272,7 @@ export class MembershipProtocol {
     if (isNew && this.self.status === 'alive') this.#announce(change)
   }
 
-  /** Gossip may not reach every member yet, so each one is told too. */
+  /** Updates this member's record. Gossip may not reach every member yet, so it is also sent to each linked peer. */
   #announce(change: Partial<MemberRecord>): void {
     this.#updateSelf(change)
     this.#sendSelf(this.#memberTable.linked())
@@ -284,12 +294,12 @@ export class MembershipProtocol {
   }
 
   #linkDown(peerState: PeerState, nowMs: number): void {
-    const isPathBroken = peerState.isHeardByOthers === true || peerState.relay !== undefined
+    const isPathBroken = peerState.isReachedByOthers === true || peerState.relay !== undefined
     this.#failureDetector.linkDown(peerState, nowMs)
     this.#viewSync.reset(peerState)
     this.#memberTable.acceptDeath(peerState, nowMs)
     this.#reconnector.linkDown(peerState, nowMs)
-    // Only the path from here is broken, so a dial may get no answer for seconds.
+    // If only the path from here is broken, a dial may hang for seconds, so a relay is requested at once.
     if (isPathBroken) this.#reconnector.relay(peerState)
   }
 
@@ -304,7 +314,7 @@ export class MembershipProtocol {
         return this.#viewSync.receiveStateHash(peerState, message.stateHash, nowMs)
       }
       case 'pong':
-        this.#failureDetector.ponged(peerState)
+        this.#failureDetector.handlePong(peerState)
         peerState.hasAcknowledgedLeave = this.#memberTable.hasLeft
         this.#memberTable.sendUpdates(peer, this.#merge(peer, message.updates, nowMs))
         return this.#viewSync.receiveStateHash(peerState, message.stateHash, nowMs)
@@ -335,13 +345,13 @@ export class MembershipProtocol {
     }
   }
 
-  /** Merges records that another member sent. Returns newer ones that it does not know yet. */
+  /** Merges records received from `sender`. Returns the newer records that the sender lacks. */
   #merge(sender: PeerId, records: readonly MemberFields[], nowMs: number): MemberFields[] {
     if (records.length === 0) return []
     const outdated = this.#memberTable.hear(sender, records, nowMs)
-    // A ping tells a linked peer of its death, so that it can refute it.
+    // A ping carries the peer's own death record, so that the peer can refute it.
     for (const { id, status } of records)
-      if (status === 'dead' && this.hasToRefute(id))
+      if (status === 'dead' && this.isAwaitingRefutation(id))
         this.#withPeer(id, peerState => this.#failureDetector.pingUnlessSilent(peerState, nowMs))
     return outdated
   }
@@ -355,10 +365,10 @@ export class MembershipProtocol {
     if (peerState.isLinked) return
     peerState.hasExited ||= hasExited
     if (this.view.get(peerState.peer) === undefined) return this.#reconnector.forget(peerState.peer)
-    // Another member has this address now, so there is nothing left to dial.
+    // If the address now belongs to another member, there is nothing left to dial.
     if (foundOther) peerState.addresses = []
     else this.#reconnector.relay(peerState)
-    this.#failureDetector.unreachable(peerState, nowMs)
+    this.#failureDetector.dialFailed(peerState, nowMs)
   }
 
   #syncView(peer: PeerId, nowMs: number): void {
@@ -371,55 +381,62 @@ export class MembershipProtocol {
     const stallMs = nowMs - this.#tickedAtMs
     this.#tickedAtMs = nowMs
     this.#failureDetector.ranLate(stallMs - TICK_EVERY_MS)
-    if (stallMs >= LEASE_MS) this.#distrustSelf(nowMs)
+    if (stallMs >= LEASE_MS) this.#distrustView(nowMs)
   }
 
-  /** Others may have declared this member dead. */
-  #distrustSelf(nowMs: number, view = this.view): void {
+  /** Makes this member distrust its view, because the others may have declared it dead (membership.md M6). */
+  #distrustView(nowMs: number, view = this.view): void {
     this.#memberTable.stallEndedAtMs = nowMs
     this.#viewSync.becomeUncertain(nowMs, view)
   }
 
   #tick(isAwaited: boolean, nowMs: number): void {
     this.#tickedAtMs = nowMs
-    if (this.#memberTable.hasLeft) return this.#repeatLeave(nowMs)
+    if (this.#memberTable.hasLeft) return this.#retryLeave(nowMs)
     this.#reconnector.tick(nowMs)
     let pings = 0
     for (const peerState of this.#memberTable.peerStates.values()) {
       const mayPing = isAwaited && peerState.isLinked && pings < PINGS_PER_TICK_MAX
       if (mayPing && this.#pingIfViewDiffers(peerState, nowMs)) pings++
-      // A suspect gets no grace here. Until the views are equal, the others could make no new backups at this member.
+      // A reported death of a suspect is accepted at once, without the grace. Until the views agree, the others cannot
+      // create new backups on this member.
       if (peerState.contestedDeath !== undefined && (nowMs >= peerState.contestedDeath.untilMs || peerState.isSuspect))
         this.#memberTable.acceptDeath(peerState, nowMs)
       this.#viewSync.tick(peerState, nowMs)
-      if (this.#awaitsDialOf(peerState)) this.#failureDetector.fallSilent(peerState, nowMs)
+      if (this.#isUnlinkedClient(peerState)) this.#failureDetector.markSilent(peerState, nowMs)
     }
     this.#failureDetector.tick(nowMs)
-    this.#memberTable.gossipUnsent()
-    this.#agreeOnStart()
-    this.#countMembers(nowMs)
+    this.#memberTable.flushGossip()
+    this.#adoptEarliestStart()
+    this.#checkMinMembers(nowMs)
     this.#memberTable.prune(nowMs)
   }
 
-  /** No dial to a client can fail, and the members that had a link to it may exit before they find it dead. */
-  #awaitsDialOf({ isLinked, addresses }: PeerState): boolean {
+  /**
+   * True for a client that has yet to dial this member. Every member must watch such a client itself: it cannot be
+   * dialled, so no dial fails, and the members that were linked to it may exit before they declare it dead.
+   */
+  #isUnlinkedClient({ isLinked, addresses }: PeerState): boolean {
     return !isLinked && addresses.length === 0 && this.self.addresses.length > 0
   }
 
-  /** Members that start a mesh together take their partitions at slightly different times. The earliest one counts. */
-  #agreeOnStart(): void {
+  /** Members that start together take their partitions at slightly different times. All adopt the earliest one. */
+  #adoptEarliestStart(): void {
     const { servesSinceMs } = this
     if (this.self.weight > 0 && servesSinceMs < this.self.servesSinceMs) this.#updateSelf({ servesSinceMs })
   }
 
-  /** With too few members (`minMembers`), the others may go on without this one, as if it were paused. */
-  #countMembers(nowMs: number): void {
-    const hearsEnough = this.#minMembers <= 1 || this.membersHeard(nowMs) >= this.#minMembers
-    if (!hearsEnough && this.#viewOfEnough !== undefined) this.#distrustSelf(nowMs, this.#viewOfEnough)
-    this.#viewOfEnough = hearsEnough ? this.view : undefined
+  /**
+   * When fewer than `minMembers` members respond, the others may continue without this one. That is treated like a
+   * stall (membership.md M6).
+   */
+  #checkMinMembers(nowMs: number): void {
+    const hasMinMembers = this.#minMembers <= 1 || this.membersHeard(nowMs) >= this.#minMembers
+    if (!hasMinMembers && this.#viewWithMinMembers !== undefined) this.#distrustView(nowMs, this.#viewWithMinMembers)
+    this.#viewWithMinMembers = hasMinMembers ? this.view : undefined
   }
 
-  /** Pings a peer whose last known view differs, because a caller waits for equal views. */
+  /** Pings the peer if its last known view differs and a ping is due. Returns true if it sent one. */
   #pingIfViewDiffers(peerState: PeerState, nowMs: number): boolean {
     if (this.#viewSync.hasSameView(peerState) || nowMs - peerState.lastPingAtMs < URGENT_PING_EVERY_MS) return false
     this.#failureDetector.ping(peerState, nowMs)
@@ -431,8 +448,11 @@ export class MembershipProtocol {
     this.#sendLeave(this.#memberTable.linked(), nowMs)
   }
 
-  /** With `minMembers`, all peers are pinged to the end, because this member serves its callers only while they answer. */
-  #repeatLeave(nowMs: number): void {
+  /**
+   * Resends the leave to the peers that have not acknowledged it. With `minMembers`, all peers keep being pinged,
+   * because this member serves its callers only while enough of them respond.
+   */
+  #retryLeave(nowMs: number): void {
     const isDue = ({ hasAcknowledgedLeave, lastPingAtMs }: PeerState): boolean =>
       (!hasAcknowledgedLeave || this.#minMembers > 1) && nowMs - lastPingAtMs >= URGENT_PING_EVERY_MS
     this.#sendLeave(this.#memberTable.linked().filter(isDue), nowMs)

@@ -1,21 +1,26 @@
 /**
- * Notices that this process gets too little CPU time, and says how much more time its peers get for that
- * (membership.md M4).
+ * Detects that this process gets too little CPU time, and computes the *grace*: the extra time that its peers get to
+ * respond (membership.md M4).
  *
- * Processes that share a machine or a limit are starved together. Their failure detectors then make it worse:
+ * Processes that share a machine or a CPU limit are starved together, and failure detection then makes it worse:
  *
- *   late answers ─▶ inquiries, deaths and closed links ─▶ new tables, and dials that time out ─▶ later answers
+ *   late replies ─▶ probes, deaths and closed links ─▶ new partition tables, dials that time out ─▶ later replies
  *
- * One long stall may only be a sleep of the machine. So the second longest stall counts.
+ * A single long stall may only be a suspend of the machine, so the second longest recent stall is what counts.
  */
 import { TAKEOVER_MS } from './peer-state.ts'
 
-/** After shorter waits, peers still answer before they count as dead. A grace would only delay the takeovers. */
-const BEGINS_MS = 2_000
-/** A process stays starved while its waits are this long. It needs the grace until its links are up again. */
-const LASTS_MS = 300
-const REMEMBERED_MS = 20_000
-/** An inquiry passes four event loops before its answer is back. */
+/**
+ * Starvation begins with stalls of this length. With shorter ones, peers still respond before they are declared dead,
+ * and a grace would only delay failover.
+ */
+const ENTER_STALL_MS = 2_000
+/**
+ * Starvation lasts while stalls reach this length, because the process needs the grace until its links are up again.
+ */
+const REMAIN_STALL_MS = 300
+const WINDOW_MS = 20_000
+/** An indirect probe passes through four event loops before its result is back, and each of them may stall. */
 const GRACE_PER_STALL = 4
 const GRACE_MS_MAX = 20_000
 
@@ -24,21 +29,24 @@ export class StarvationDetector {
   #graceMs = 0
   #starvedAtMs = Number.NEGATIVE_INFINITY
 
-  /** A tick ran this late, and the process has computed for `cpuMs` since the last one. Returns the grace. */
+  /** Records a tick that ran `lateMs` late, with `cpuMs` of CPU time used since the previous one. Returns the grace. */
   ticked(lateMs: number, cpuMs: number, nowMs: number): number {
     const stall = { ms: lateMs - cpuMs, atMs: nowMs }
-    if (stall.ms < LASTS_MS && this.#stalls.length === 0) return 0
+    if (stall.ms < REMAIN_STALL_MS && this.#stalls.length === 0) return 0
     this.#stalls = [...this.#stalls, stall]
-      .filter(({ ms, atMs }) => ms >= LASTS_MS && nowMs - atMs < REMEMBERED_MS)
+      .filter(({ ms, atMs }) => ms >= REMAIN_STALL_MS && nowMs - atMs < WINDOW_MS)
       .sort((a, b) => b.ms - a.ms)
-    const usualMs = this.#stalls[1]?.ms ?? 0
-    const isStarved = usualMs >= (this.#graceMs > 0 ? LASTS_MS : BEGINS_MS)
-    this.#graceMs = isStarved ? Math.min(GRACE_PER_STALL * usualMs, GRACE_MS_MAX) : 0
+    const secondLongestMs = this.#stalls[1]?.ms ?? 0
+    const isStarved = secondLongestMs >= (this.#graceMs > 0 ? REMAIN_STALL_MS : ENTER_STALL_MS)
+    this.#graceMs = isStarved ? Math.min(GRACE_PER_STALL * secondLongestMs, GRACE_MS_MAX) : 0
     if (isStarved) this.#starvedAtMs = nowMs
     return this.#graceMs
   }
 
-  /** A death that is declared now may be so late: the inquiry has begun after one grace, and has lasted for another. */
+  /**
+   * The longest time by which starvation may have delayed a death that is declared now: one grace before the indirect
+   * probes start, and another until they time out.
+   */
   deathDelayMs(nowMs: number): number {
     const mayBeLate = nowMs - this.#starvedAtMs < GRACE_MS_MAX + TAKEOVER_MS
     return mayBeLate ? 2 * GRACE_MS_MAX : 0

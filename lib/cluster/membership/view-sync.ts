@@ -1,5 +1,6 @@
 /**
- * Makes the views of two linked members equal. Gossip is fast but may be lost; a view sync closes every gap.
+ * Anti-entropy for the view: reconciles the views of two linked members. Gossip is fast but may be lost, and a view
+ * sync repairs whatever it has missed.
  *
  *   this member                                                      the peer
  *   view: the hash of its view                                 ──▶
@@ -7,17 +8,19 @@
  *   swap: records that the peer lacks, digests of missing ones ──▶
  *                                                              ◀──   swapped: the missing records
  *
- * Every frame and every ping carries a hash of the sender's view, so nobody has to sync at regular times. Sometimes
- * both sides end a sync with the hashes they began with. Then they know something that they cannot pass on, and they
- * pause for longer and longer. A member begins a limited number of syncs a second (membership.md M3).
+ * Every frame and every ping carries a hash of the sender's view, so a sync starts when the hashes differ, and no
+ * periodic sync is needed. If a sync changes neither side, they differ in something that cannot be transferred, and
+ * further syncs back off exponentially. The number of syncs per second is limited too (membership.md M3).
  *
- * After a long stall a member does not trust its view, because others may have declared it dead (membership.md M6). It is
- * certain again as soon as one certain peer has synced with it. Otherwise it waits until each member has synced or
- * departed, or for 3 s. If some of them are silent or dead by then, the rest of the mesh has probably left this member
- * behind. It does not call itself certain then, and that is over when a peer syncs after all.
+ * After a long stall, a member is *uncertain*: it distrusts its view, because others may have declared it dead
+ * (membership.md M6). It becomes certain again as soon as it has synced with one certain peer. Failing that, it waits
+ * until every member has synced or departed, for at most 3 s. If some are silent or dead at that point, the rest of the
+ * mesh has probably continued without it, and it is *left behind*. It then reports itself to peers as uncertain, until
+ * a sync succeeds after all.
  *
- * A peer may have stalled together with this member, like the thread of the same process. So it ends the uncertainty only
- * when it is clear how many members are lost. `cluster/topology/recent-losses.ts` then decides which records this member trusts.
+ * The peer may have stalled together with this member, as a thread of the same process does. A sync therefore ends the
+ * uncertainty only once it is clear how many members are lost. `cluster/topology/recent-losses.ts` then decides which
+ * records this member trusts.
  */
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { MessageOf } from '../rpc/messages.ts'
@@ -28,26 +31,26 @@ import { isPresent, isPresentIn, recordHashOf, type View } from './view.ts'
 const SYNC_GAP_MS = 200
 const SYNCS_PER_SECOND_MAX = 10
 const SYNC_MS_MAX = 2_000
-/** The first pause after a sync that changed neither side. Each further one doubles it. */
-const PAUSE_MS = 5_000
-const PAUSE_MS_MAX = 60_000
-/** An uncertain member begins this many syncs at once. */
+/** The initial backoff after a sync that changed neither side. It doubles with each further one. */
+const BACKOFF_MS = 5_000
+const BACKOFF_MS_MAX = 60_000
+/** The number of syncs that a member starts when it becomes uncertain. */
 const UNCERTAIN_SYNCS = 3
-/** An uncertain member waits no longer than this for silent members. Its callers give up after 5 s. */
+/** Maximum time that an uncertain member waits for silent members. Its callers time out after 5 s. */
 const UNCERTAIN_MS_MAX = 3_000
 
 export class ViewSync {
   readonly #memberTable: MemberTable
   readonly #recentStartsMs: number[] = []
   #nextRound = 0
-  /** This member has not trusted its view since then. Undefined while it trusts it. */
+  /** When this member became uncertain. Undefined while it trusts its view. */
   #uncertainSinceMs: number | undefined
   /** Members that have not synced since this member became uncertain. */
   #unsynced = new Set<PeerId>()
-  /** It has given up waiting, and no member has answered since. */
+  /** True if the uncertainty ended with members silent or dead, and no sync has resolved it since. */
   #isLeftBehind = false
   /** The last view that this member could trust before it became uncertain. */
-  #trusted: View | undefined
+  #trustedView: View | undefined
 
   constructor(memberTable: MemberTable) {
     this.#memberTable = memberTable
@@ -58,7 +61,7 @@ export class ViewSync {
     return this.#uncertainSinceMs === undefined
   }
 
-  /** This member does not trust its view, or no member has answered since its stall. */
+  /** True while this member is uncertain or left behind. */
   get isInDoubt(): boolean {
     return this.#isLeftBehind || !this.isCertain
   }
@@ -78,9 +81,9 @@ export class ViewSync {
     return peerState.viewHash === this.#memberTable.view.hash
   }
 
-  /** Begins a sync as soon as possible, even during a pause. */
+  /** Starts a sync as soon as the rate limit allows, ignoring any backoff. */
   request(peerState: PeerState, nowMs: number): void {
-    peerState.isSyncWanted = true
+    peerState.isSyncPending = true
     this.tick(peerState, nowMs)
   }
 
@@ -88,22 +91,24 @@ export class ViewSync {
     const { runningSync } = peerState
     if (runningSync !== undefined && nowMs - runningSync.sinceMs > SYNC_MS_MAX) {
       this.#end(peerState, 'failed')
-      peerState.isSyncWanted = this.isInDoubt && this.#unsynced.has(peerState.peer)
+      peerState.isSyncPending = this.isInDoubt && this.#unsynced.has(peerState.peer)
     }
-    // Equal views start no sync, so a member that was left behind has to ask until a peer answers.
-    if (this.#isLeftBehind && nowMs - peerState.lastSyncAtMs > SYNC_MS_MAX) peerState.isSyncWanted = true
-    if (!peerState.isLinked || !peerState.isSyncWanted || this.#begin(peerState, nowMs)) return
-    // In a large mesh, hundreds of syncs may wait for their turn. No caller has to, if gossip has made the views equal.
+    // Equal hashes trigger no sync, so a member that was left behind must keep retrying until a peer responds.
+    if (this.#isLeftBehind && nowMs - peerState.lastSyncAtMs > SYNC_MS_MAX) peerState.isSyncPending = true
+    if (!peerState.isLinked || !peerState.isSyncPending) return
+    if (this.#begin(peerState, nowMs)) return
+    // In a large mesh, hundreds of syncs may be queued behind the rate limit. If gossip has made the views equal in the
+    // meantime, the callers that wait for this sync are released.
     const isEqual = peerState.runningSync === undefined && !this.isInDoubt && this.hasSameView(peerState)
     if (isEqual) this.#memberTable.do({ type: 'viewSyncEnded', peer: peerState.peer })
   }
 
-  /** The others may have removed this member from their views. `view`: the last one that it can trust. */
+  /** Called when the others may have declared this member dead. `view` is the last view that it can trust. */
   becomeUncertain(nowMs: number, view: View): void {
     this.#uncertainSinceMs = nowMs
-    this.#trusted = view
+    this.#trustedView = view
     const linked = this.#memberTable.linked()
-    // Answers to questions from before the stall are as old as the stall.
+    // Replies to requests from before the stall are outdated, so the syncs in flight are abandoned.
     for (const peerState of linked) this.#end(peerState, 'failed')
     this.#unsynced = new Set(view.present().map(member => member.id))
     this.#unsynced.delete(this.#memberTable.self.id)
@@ -111,19 +116,19 @@ export class ViewSync {
   }
 
   /**
-   * Ends the uncertainty if no member is left that could still sync, or if all of them are silent. The first happens
-   * when all members stalled together, for example on a machine that slept.
+   * Ends the uncertainty if no present member remains to sync with, or the wait has timed out. The first case occurs
+   * when all members stalled together, for example on a machine that was suspended.
    *
-   * The protocol calls it after each event. So a view that has lost the other members is never used before
+   * The protocol calls this after every event, so a view that has lost the other members is never used before
    * `isLeftBehind` is known.
    */
   endUncertainty(nowMs: number): void {
     if (this.#uncertainSinceMs === undefined) return
     const { view } = this.#memberTable
     const unsynced = [...this.#unsynced].flatMap(id => view.get(id) ?? [])
-    const isAnswerPossible = unsynced.some(isPresent)
-    if (isAnswerPossible && nowMs - this.#uncertainSinceMs <= UNCERTAIN_MS_MAX) return
-    this.#becomeCertain(isAnswerPossible || unsynced.some(({ status }) => status === 'dead'))
+    const canStillSync = unsynced.some(isPresent)
+    if (canStillSync && nowMs - this.#uncertainSinceMs <= UNCERTAIN_MS_MAX) return
+    this.#becomeCertain(canStillSync || unsynced.some(({ status }) => status === 'dead'))
   }
 
   #becomeCertain(isLeftBehind: boolean): void {
@@ -136,25 +141,28 @@ export class ViewSync {
     if (peerState.runningSync !== undefined || nowMs - peerState.lastSyncAtMs < SYNC_GAP_MS) return
     const { hash, stateHash } = this.#memberTable.view
     const hashes = `${hash}/${stateHash}/${peerState.viewHash}/${peerState.stateHash}`
-    if (hashes !== peerState.lastSyncHashes) peerState.syncPauseMs = peerState.syncPausedUntilMs = 0
-    else if (peerState.syncPausedUntilMs <= peerState.lastSyncAtMs) this.#pause(peerState, nowMs)
-    if (nowMs < peerState.syncPausedUntilMs) return
+    if (hashes !== peerState.lastSyncHashes) {
+      peerState.syncBackoffUntilMs = 0
+      peerState.syncBackoffMs = 0
+    } else if (peerState.syncBackoffUntilMs <= peerState.lastSyncAtMs) this.#backOff(peerState, nowMs)
+    if (nowMs < peerState.syncBackoffUntilMs) return
     if (this.#begin(peerState, nowMs)) peerState.lastSyncHashes = hashes
   }
 
-  /** The last sync changed neither side, so another one would not either. */
-  #pause(peerState: PeerState, nowMs: number): void {
+  /** Backs off: the last sync changed neither side, so an immediate retry would not either. */
+  #backOff(peerState: PeerState, nowMs: number): void {
     this.#memberTable.stats.viewSyncsFutileTotal++
-    peerState.syncPauseMs = Math.min(PAUSE_MS_MAX, Math.max(PAUSE_MS, peerState.syncPauseMs * 2))
-    peerState.syncPausedUntilMs = nowMs + peerState.syncPauseMs
+    peerState.syncBackoffMs = Math.min(BACKOFF_MS_MAX, Math.max(BACKOFF_MS, peerState.syncBackoffMs * 2))
+    peerState.syncBackoffUntilMs = nowMs + peerState.syncBackoffMs
   }
 
   #begin(peerState: PeerState, nowMs: number): boolean {
     if (peerState.runningSync !== undefined || !this.#mayStart(nowMs)) return false
-    const round = this.#nextRound++ % 2 ** 32
+    const round = this.#nextRound % 2 ** 32
+    this.#nextRound++
     peerState.runningSync = { round, sinceMs: nowMs, isPeerCertain: false }
     peerState.lastSyncAtMs = nowMs
-    peerState.isSyncWanted = false
+    peerState.isSyncPending = false
     this.#memberTable.stats.viewSyncsTotal++
     this.#memberTable.send(peerState.peer, { type: 'view', round, stateHash: this.#memberTable.view.stateHash })
     return true
@@ -163,11 +171,12 @@ export class ViewSync {
   #mayStart(nowMs: number): boolean {
     if (this.#recentStartsMs.length >= SYNCS_PER_SECOND_MAX && nowMs - (this.#recentStartsMs[0] as number) < 1_000)
       return false
-    if (this.#recentStartsMs.push(nowMs) > SYNCS_PER_SECOND_MAX) this.#recentStartsMs.shift()
+    this.#recentStartsMs.push(nowMs)
+    if (this.#recentStartsMs.length > SYNCS_PER_SECOND_MAX) this.#recentStartsMs.shift()
     return true
   }
 
-  /** The peer begins a sync. */
+  /** Handles the first message of a sync that the peer has started. */
   handleView(peerState: PeerState, { round, stateHash }: MessageOf<'view'>): void {
     const { view } = this.#memberTable
     const same = stateHash === view.stateHash
@@ -176,9 +185,7 @@ export class ViewSync {
     this.#memberTable.send(peerState.peer, { type: 'digest', round, same, certain: !this.isInDoubt, digests })
   }
 
-  /**
-   * The peer answers the sync that this member began. A digest for an earlier round may be outdated, and is ignored.
-   */
+  /** Handles the reply to this member's `view`. A digest from an earlier round may be outdated, and is ignored. */
   handleDigest(peerState: PeerState, { round, same, certain, digests }: MessageOf<'digest'>): void {
     if (peerState.runningSync?.round !== round) return
     peerState.runningSync.isPeerCertain = certain
@@ -195,22 +202,26 @@ export class ViewSync {
     if (peerState.runningSync?.round === round) this.#end(peerState, 'synced')
   }
 
-  #isUnasked({ peer, runningSync, isSyncWanted }: PeerState): boolean {
-    return runningSync === undefined && !isSyncWanted && this.#unsynced.has(peer)
+  #needsSync({ peer, runningSync, isSyncPending }: PeerState): boolean {
+    return runningSync === undefined && !isSyncPending && this.#unsynced.has(peer)
   }
 
   /** The link is down, or a new one has replaced it. */
   reset(peerState: PeerState): void {
     this.#end(peerState, 'failed')
     this.#cancelRequest(peerState)
-    peerState.viewHash = peerState.stateHash = undefined
+    peerState.stateHash = undefined
+    peerState.viewHash = undefined
   }
 
-  /** The views are equal or the link is down, so a wanted sync has nothing left to do, unless it has to end a doubt. */
+  /**
+   * Cancels a pending sync, because the views are equal or the link is down. It is kept if this member is in doubt, and
+   * still has to sync with this linked peer.
+   */
   #cancelRequest(peerState: PeerState): void {
-    const { peer, isSyncWanted, isLinked } = peerState
-    if (!isSyncWanted || (isLinked && this.isInDoubt && this.#unsynced.has(peer))) return
-    peerState.isSyncWanted = false
+    const { peer, isSyncPending, isLinked } = peerState
+    if (!isSyncPending || (isLinked && this.isInDoubt && this.#unsynced.has(peer))) return
+    peerState.isSyncPending = false
     this.#memberTable.do({ type: 'viewSyncEnded', peer })
   }
 
@@ -222,26 +233,33 @@ export class ViewSync {
     if (result === 'synced') this.#synced(peerState, runningSync.isPeerCertain)
   }
 
-  /** One certain peer is enough. A member that was left behind accepts any peer, because all may have stalled. */
+  /**
+   * Ends this member's doubt if the completed sync allows it, and otherwise requests a sync with the next peer. One
+   * certain peer is enough. A member that was left behind accepts any peer, because all may have stalled.
+   */
   #synced({ peer }: PeerState, isPeerCertain: boolean): void {
     this.#unsynced.delete(peer)
     if (!this.isInDoubt) return
     if ((isPeerCertain || this.isCertain) && !this.#maySideBeSmaller(isPeerCertain)) {
-      // A process that has joined or come back since does not know whether the others have declared this member dead.
-      const before = this.#trusted?.get(peer)
-      const wasThere =
+      // A peer that has joined or returned since the stall cannot know whether this member was declared dead, so this
+      // member assumes that it was.
+      const before = this.#trustedView?.get(peer)
+      const wasPresent =
         before !== undefined && isPresent(before) && before.instanceId === this.#memberTable.view.get(peer)?.instanceId
-      if (!wasThere) this.#memberTable.do({ type: 'declaredDead', wasAsleep: true })
+      if (!wasPresent) this.#memberTable.do({ type: 'declaredDead', wasAsleep: true })
       return this.#becomeCertain(false)
     }
-    const next = this.#memberTable.linked().find(other => this.#isUnasked(other))
-    if (next !== undefined) next.isSyncWanted = true
+    const next = this.#memberTable.linked().find(other => this.#needsSync(other))
+    if (next !== undefined) next.isSyncPending = true
   }
 
-  /** True while silent members could still make this side the smaller one. It counts the data members from before the stall. */
+  /**
+   * True while the silent members, if they turn out to be lost, could leave this member on the smaller side of a split.
+   * Only the data members from before the stall are counted.
+   */
   #maySideBeSmaller(isPeerCertain: boolean): boolean {
     const { view, peerStates } = this.#memberTable
-    const members = this.#trusted?.dataMembers() ?? []
+    const members = this.#trustedView?.dataMembers() ?? []
     const unsynced = members.filter(({ id }) => this.#unsynced.has(id))
     const dead = unsynced.filter(({ id }) => view.get(id)?.status === 'dead').length
     if (dead > 0 && dead >= view.dataMembers().length) return false
@@ -250,8 +268,8 @@ export class ViewSync {
       const mayBeLost = isPeerCertain ? isSuspect : silentSinceMs !== undefined
       return isPresentIn(view, id) && (mayBeLost || contestedDeath !== undefined)
     }).length
-    // A certain peer speaks for all others. Without one, only those count that have synced.
-    const here = members.length - (isPeerCertain ? dead + silent : unsynced.length)
-    return silent > 0 && dead + silent >= here
+    // A certain peer vouches for all members that are neither dead nor silent. Otherwise only synced members count.
+    const reachable = members.length - (isPeerCertain ? dead + silent : unsynced.length)
+    return silent > 0 && dead + silent >= reachable
   }
 }

@@ -1,16 +1,16 @@
 /**
- * The view of a member: an immutable map of the members that it knows, with their state.
+ * A member's view of the mesh: an immutable map from member id to membership record.
  *
- * Views merge in any order. Members that received the same records hold the same view, however often each record came.
- * The merge is commutative, associative and idempotent (membership.md M1).
+ * Merging records is commutative, associative and idempotent. Members that have received the same records therefore
+ * have the same view, regardless of order and duplicates (membership.md M1).
  *
- * Two records of one member are ordered by incarnation, then alive < leaving < dead < left, then their other fields.
- * Only the member itself raises its incarnation, so it has the last word about itself.
+ * Two records of one member are ordered by incarnation, then by status (alive < leaving < dead < left), then by their
+ * other fields. Only the member itself raises its incarnation, so it can override any record about itself.
  *
- * A view has two hashes. Each is the XOR of one digest per record, so a change costs one digest only.
+ * A view has two hashes. Each is the XOR of one digest per record, so it can be updated incrementally.
  *
- *     hash       all that placement reads of the data members: equal hashes mean equal placement
- *     stateHash  all that is known of present members: equal hashes mean that there is nothing to sync
+ *     hash       covers the fields of data members that placement reads: equal hashes mean equal placement
+ *     stateHash  covers the records of all present members: equal hashes mean that there is nothing to sync
  */
 import { getOrMake } from '../../base/get-or-make.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
@@ -23,12 +23,13 @@ export type MemberRecord = Omit<MemberFields, 'firstHand'>
 const STATUS_RANK = { alive: 0, leaving: 1, dead: 2, left: 3 } as const
 
 /**
- * A record of a departed member stays, so that an outdated "alive" does not bring the member back. The oldest go first.
+ * Maximum number of records of departed members; the oldest are dropped first. They are kept so that an outdated
+ * "alive" record cannot bring a member back.
  */
 const DEPARTED_RECORDS_MAX = 1024
-/** A view must fit into one view sync. */
+/** Limits the size of a view, which must fit into one view sync. */
 const RECORDS_MAX = MEMBERS_MAX - DEPARTED_RECORDS_MAX
-const ID_LETTERS = 6
+const ID_SUFFIX_LENGTH = 6
 
 export class View {
   readonly records: ReadonlyMap<PeerId, MemberRecord>
@@ -58,19 +59,22 @@ export class View {
     return this.#dataMembers
   }
 
-  /** Only these count for `minMembers`. A client, like the command `cachemesh`, must not complete a majority. */
+  /**
+   * The live members that accept connections. Only these count for `minMembers`, because a client such as the
+   * `cachemesh` command must not complete a majority.
+   */
   listening(): readonly MemberRecord[] {
     this.#listening ??= this.present().filter(({ status, addresses }) => status === 'alive' && addresses.length > 0)
     return this.#listening
   }
 
   /**
-   * The one name of a member in logs, tables and metrics. Containers in the network of their machine may share host name
-   * and process id, so the end of the id tells namesakes apart.
+   * The name of a member in logs, tables and metrics. Containers that use the host's network may have the same host
+   * name and process id, so a duplicate name gets the end of the member id as a suffix.
    */
   nameOf({ id, name }: MemberRecord): string {
-    const hasNamesake = this.present().some(other => other.name === name && other.id !== id)
-    return hasNamesake ? `${name}/${id.slice(-ID_LETTERS)}` : name
+    const isDuplicate = this.present().some(other => other.name === name && other.id !== id)
+    return isDuplicate ? `${name}/${id.slice(-ID_SUFFIX_LENGTH)}` : name
   }
 
   /** True if the other view lacks a data member of this one, or places it differently. */
@@ -78,15 +82,16 @@ export class View {
     return this.dataMembers().some(member => placementDigest(member) !== placementDigest(other.get(member.id)))
   }
 
-  /** Merges records into this view. Returns this very view if they change nothing. */
+  /** Returns a view with these records merged in, or `this` if they change nothing. */
   with(...records: readonly MemberRecord[]): View {
     let merged: Map<PeerId, MemberRecord> | undefined
     let { hash, stateHash } = this
     for (const record of records) {
       const known = (merged ?? this.records).get(record.id)
-      if (known === undefined ? (merged ?? this.records).size >= RECORDS_MAX : !supersedes(record, known)) continue
+      if (known === undefined && (merged ?? this.records).size >= RECORDS_MAX) continue
+      if (known !== undefined && !supersedes(record, known)) continue
       merged ??= new Map(this.records)
-      // Deleting first keeps the map in the order of the last change. So the oldest departed members can be dropped.
+      // Deleting first keeps the map ordered by last change, which `withoutOldestDeparted` relies on.
       merged.delete(record.id)
       merged.set(record.id, record)
       hash = xor(hash, xor(placementDigest(known), placementDigest(record)))
@@ -95,7 +100,7 @@ export class View {
     return merged === undefined ? this : new View(withoutOldestDeparted(merged), hash, stateHash)
   }
 
-  /** Forgets members that have departed. Both hashes stay, because they cover present members only. */
+  /** Returns a view without these departed members. The hashes cover only present members, so they do not change. */
   without(departed: ReadonlySet<PeerId>): View {
     const records = new Map([...this.records].filter(([id, record]) => isPresent(record) || !departed.has(id)))
     return new View(records, this.hash, this.stateHash)
@@ -113,8 +118,8 @@ export function isPresentIn(view: View, id: string): boolean {
   return record !== undefined && isPresent(record)
 }
 
-/** Two members without addresses cannot dial each other, and never get a link. */
-export function canMeet(a: Pick<MemberRecord, 'addresses'>, b: Pick<MemberRecord, 'addresses'>): boolean {
+/** False if neither member has an address: neither can dial the other, so they never have a link. */
+export function canLink(a: Pick<MemberRecord, 'addresses'>, b: Pick<MemberRecord, 'addresses'>): boolean {
   return a.addresses.length > 0 || b.addresses.length > 0
 }
 
@@ -128,12 +133,12 @@ export function supersedes(a: MemberRecord, b: MemberRecord): boolean {
 /** The difference between two views. A restarted member counts as one that left and one that joined. */
 export interface ViewChanges {
   readonly departed: readonly MemberRecord[]
-  /** Those of the departed that have said no goodbye. */
+  /** The departed members that did not leave gracefully. */
   readonly lost: readonly MemberRecord[]
-  /** Those of the departed that have said goodbye without a weight: other members have all their records (replication.md P6). */
+  /** The departed members that left with weight 0: other members have all their records (replication.md P6). */
   readonly handedOver: readonly MemberRecord[]
   readonly joined: readonly MemberRecord[]
-  /** Those of the joined that were lost, and whose process has gone on all the time. */
+  /** The joined members that had been declared dead, although their process kept running. */
   readonly returned: readonly MemberRecord[]
 }
 
@@ -155,7 +160,10 @@ export function changesBetween(before: View, after: View): ViewChanges {
   }
 }
 
-/** Records with equal digests are equal. The fields that it leaves out change only with the incarnation or the process. */
+/**
+ * The digest of a record. It omits fields that change only together with the incarnation or the process, so equal
+ * digests mean equal records.
+ */
 export function recordHashOf(record: MemberRecord): number {
   return getOrMake(digests, record, () =>
     hash52(JSON.stringify([record.id, record.incarnation, record.status, detailsText(record)]))
@@ -185,7 +193,7 @@ function detailsText(record: MemberRecord): string {
   return JSON.stringify([instanceId, weight, nextWeight, placementId, zone, host, pid, name, addresses])
 }
 
-/** XOR of two 52-bit numbers. The `^` operator cuts its operands to 32 bits. */
+/** XOR of two 52-bit numbers. The `^` operator truncates its operands to 32 bits. */
 function xor(a: number, b: number): number {
   const high = Math.floor(a / 2 ** 32) ^ Math.floor(b / 2 ** 32)
   return high * 2 ** 32 + ((a ^ b) >>> 0)

@@ -267,14 +267,14 @@ describe('a member that others declared dead', () => {
 describe('a peer that counts as dead', () => {
   it('has to refute that, as long as it has a link', () => {
     const t = TestMember.meeting('a', 'b')
-    expect(t.protocol.hasToRefute('a')).toBe(false)
+    expect(t.protocol.isAwaitingRefutation('a')).toBe(false)
     declareDead(t, 'a')
-    expect(t.protocol.hasToRefute('a')).toBe(true)
+    expect(t.protocol.isAwaitingRefutation('a')).toBe(true)
     t.gossip('b', record('a', { incarnation: 2 }))
-    expect(t.protocol.hasToRefute('a')).toBe(false)
+    expect(t.protocol.isAwaitingRefutation('a')).toBe(false)
     declareDead(t, 'a', 2)
     t.linkDown('a')
-    expect(t.protocol.hasToRefute('a')).toBe(false)
+    expect(t.protocol.isAwaitingRefutation('a')).toBe(false)
   })
 })
 
