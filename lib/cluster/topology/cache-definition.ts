@@ -1,8 +1,9 @@
 /**
- * The definition of a declared cache, and the types of the functions that an application gives it.
+ * The resolved options of a declared cache, the types of the callbacks that an application passes to it, and the
+ * catalog of the caches that this member has declared.
  *
- * Name and version identify a cache in the mesh. Another version is another cache. So a rolling deploy that changes the
- * shape of the values never mixes two shapes.
+ * A cache is identified by its name and version, which together form its *namespace*. Two versions are separate caches,
+ * so a rolling deploy that changes the shape of the values never mixes the two shapes.
  */
 
 import type { Key } from '../../base/codec/keys.ts'
@@ -121,7 +122,7 @@ export interface LoadManyContext<K = Key, V = unknown> {
   store(key: K, choice: StoreChoice): void
 }
 
-/** `within` runs the loader in the context of its trace. Functions of an application do not see it. */
+/** `within` runs the loader in the context of its trace. It is not passed to the application's function. */
 type Load = (key: Key, context: LoadContext, within?: Within) => Awaitable<unknown>
 export type LoadMany = (
   keys: readonly Key[],
@@ -143,15 +144,15 @@ export interface WriterContext {
 /** The value is undefined after a delete. */
 export type WriterFunction = (key: Key, value: unknown, context: WriterContext) => unknown
 
-/** How writes wait for the origin with write-behind. */
+/** The settings of the write-behind queue. */
 export interface WriteBehindSettings {
   readonly delayMs: number
-  /** The most keys that may wait, and the most bytes of their values. */
+  /** The maximum number of queued keys, and the maximum total size of their values. */
   readonly pendingMax: number
   readonly pendingBytesMax: number
-  /** Calls of `writer` that run at once. */
+  /** The maximum number of concurrent calls of `writer`. */
   readonly atOnce: number
-  /** After this time without success, a value is given up. */
+  /** How long a failing write is retried before its value is dropped. */
   readonly retryForMs: number
 }
 
@@ -170,20 +171,20 @@ export interface CacheDefinition {
   readonly jitter: number
   readonly staleWhileRevalidateMs: number
   readonly staleIfErrorMs: number
-  /** The last share of the TTL, in which a read refreshes the value. */
+  /** The final fraction of the TTL, during which a read triggers a refresh. */
   readonly refreshAhead: number
   readonly loadTimeoutMs: number
-  /** `Infinity` means none. */
+  /** `Infinity` disables the soft timeout. */
   readonly softTimeoutMs: number
-  /** 0 means none. */
+  /** 0 disables the backoff. */
   readonly errorBackoffMs: number
-  /** Calls of the origin that run at once in the whole mesh. */
+  /** The maximum number of concurrent calls of the origin in the whole mesh. */
   readonly loadConcurrency: number
-  /** Failures that open the circuit breaker. 0 means that there is none. */
+  /** The number of failures that opens the circuit breaker. 0 disables it. */
   readonly breakerFailures: number
   readonly breakerOpenMs: number
   readonly valueBytesMax: number
-  /** The most bytes of this cache in this member. `Infinity` means no limit but that of the member. */
+  /** The memory limit of this cache in this member. With `Infinity`, only the member's own limit applies. */
   readonly bytesMax: number
   /** This process keeps near copies of the values that it reads. */
   readonly near: boolean
@@ -191,34 +192,37 @@ export interface CacheDefinition {
   readonly isFrozen: boolean
   /** The number of backups of each value. */
   readonly backups: number
-  /** How many of them a write waits for. `ACKS_ALL` means all that exist. */
+  /** The number of backups that must acknowledge a write. `ACKS_ALL` means all that exist. */
   readonly backupAcks: number
-  /** Decides between two values from two sides of a split. Undefined means that the later one wins. */
+  /** Resolves a conflict between values from the two sides of a split. Without it, the later write wins. */
   readonly merge: ((a: Entry<unknown>, b: Entry<unknown>) => unknown) | undefined
-  /** Decides if one value is from before the other side began (replication.md P8). Without it, the later one wins. */
+  /**
+   * Used instead of `merge` when one value was written before the other side began (replication.md P8). Without it, the
+   * later write wins.
+   */
   readonly mergeOlder?: (earlier: Entry<unknown>, later: Entry<unknown>) => unknown
   readonly tagsOf: ((value: unknown, key: Key) => readonly string[]) | undefined
   /** Undefined for the default: errors with the HTTP status 404 or 410. */
   readonly isExpectedError: ((error: unknown) => unknown) | undefined
-  /** About how many keys exist. 0 means that there is no key filter. */
+  /** The expected number of keys, which sizes the key filter. 0 disables the filter. */
   readonly filterKeys: number
   readonly filterFalsePositives: number
   readonly load: Load | undefined
   readonly loadMany: LoadMany | undefined
   readonly writer: WriterFunction | undefined
   readonly writerTimeoutMs: number
-  /** Undefined means that a write waits for `writer`. */
+  /** Undefined for write-through, where a write waits for `writer`. */
   readonly writeBehind: WriteBehindSettings | undefined
-  /** The values may lie on the disks of the members. */
+  /** The values may be persisted to the disks of the members. */
   readonly persist: boolean
   readonly regions: RegionMode
-  /** The cache is known by name alone. A later declaration replaces this definition. */
+  /** The cache is known only by its name. A later declaration replaces this definition. */
   readonly isUndeclared: boolean
   /** The metrics of the cache in this process. Later declarations keep them. */
   readonly counters: CacheCounters
 }
 
-/** A later declaration may replace these functions, for example after a hot reload. `counters` are no option. */
+/** The fields that a redeclaration may change: functions, as after a hot reload, and `counters`, which is no option. */
 const NOT_COMPARED = new Set<keyof CacheDefinition>([
   'load',
   'loadMany',
@@ -241,21 +245,21 @@ export function cacheNameOf(namespace: string): string {
   return words[words.length - 2] as string
 }
 
-/** The form that `namespaceOf` makes. `JSON.parse` alone would throw for a malformed namespace from a peer. */
+/** Matches the output of `namespaceOf`. `JSON.parse` would throw on a malformed namespace from a peer. */
 const WORD = String.raw`"(?:[^"\\\p{Cc}]|\\["\\])*"`
-const OF_CACHE = new RegExp(String.raw`^\[${WORD},${WORD}\]$`, 'u')
+const CACHE_NAMESPACE = new RegExp(String.raw`^\[${WORD},${WORD}\]$`, 'u')
 
 /** False for the namespaces of counters and of features, and for any other string that a peer has sent. */
 export function isCache(namespace: string): boolean {
-  return OF_CACHE.test(namespace)
+  return CACHE_NAMESPACE.test(namespace)
 }
 
-/** Differs from the namespace of every cache. So a counter and a cache may have the same name. */
+/** The result differs from every cache's namespace, so a counter and a cache may have the same name. */
 export function counterNamespaceOf(name: string): string {
   return interned(JSON.stringify(['counter', name, '']))
 }
 
-/** A cache has a version, and a counter has none. */
+/** A cache named "counter" starts the same way, but unlike a counter it has a version. */
 const COUNTER_START = '["counter",'
 
 export function isCounter(namespace: string): boolean {
@@ -268,7 +272,10 @@ export function tagsOf(definition: CacheDefinition, key: Key, value: unknown, gi
   return chosen === undefined ? NO_TAGS : encodeTags(chosen, `the tags of a value of cache '${definition.name}'`)
 }
 
-/** The stale windows, the refresh time and the tags of a new value. An undeclared cache has only tags. */
+/**
+ * The stale windows, refresh point and tags to store with a new value, or undefined if it has none of them. For an
+ * undeclared cache, only the tags apply.
+ */
 export function keepTermsOf(
   definition: Pick<CacheDefinition, 'staleWhileRevalidateMs' | 'staleIfErrorMs' | 'refreshAhead'> | undefined,
   tags: Uint8Array
@@ -282,8 +289,8 @@ export function keepTermsOf(
   return arePlain(terms) ? undefined : terms
 }
 
-/** Options whose names differ here by more than a unit. */
-const WRITTEN_AS: { readonly [name in keyof CacheDefinition]?: string } = {
+/** The public names of the options, for error messages, where they differ from the field by more than a unit suffix. */
+const OPTION_NAMES: { readonly [name in keyof CacheDefinition]?: string } = {
   namespace: 'version',
   breakerFailures: 'breaker',
   breakerOpenMs: 'breaker',
@@ -294,37 +301,40 @@ const WRITTEN_AS: { readonly [name in keyof CacheDefinition]?: string } = {
   filterFalsePositives: 'keyFilter'
 }
 
-/** A cache may be declared again, but only its functions may differ. */
+/** Throws if a redeclaration differs from the earlier one in anything but its functions. */
 export function checkRedefinition(was: CacheDefinition, now: CacheDefinition, kind: 'cache' | 'counter'): void {
   const name = (Object.keys(was) as (keyof CacheDefinition)[]).find(
-    name => !NOT_COMPARED.has(name) && shown(was[name]) !== shown(now[name])
+    name => !NOT_COMPARED.has(name) && formatOption(was[name]) !== formatOption(now[name])
   )
   if (name === undefined) return
-  const option = WRITTEN_AS[name] ?? name.replace(/Ms$/, '')
+  const option = OPTION_NAMES[name] ?? name.replace(/Ms$/, '')
   throw new MeshError(
     'ERR_MESH_REDEFINED',
-    `The ${kind} '${was.name}' is declared already with another ${option} (${shown(was[name])}, now ${shown(now[name])}). Declare it once, or with equal options; only functions may be replaced.`,
+    `The ${kind} '${was.name}' is declared already with another ${option} (${formatOption(was[name])}, now ${formatOption(now[name])}). Declare it once, or with equal options; only functions may be replaced.`,
     { cache: was.name }
   )
 }
 
-function shown(option: unknown): string {
+function formatOption(option: unknown): string {
   return typeof option === 'object' ? JSON.stringify(option) : String(option)
 }
 
-/** False if no read ever gets a stale value of this cache. Then a soft clear can drop all records at once. */
+/** False if this cache never serves stale values. In that case, a soft clear can drop all records at once. */
 export function mayBeStale({ isUndeclared, staleWhileRevalidateMs, staleIfErrorMs }: CacheDefinition): boolean {
   return isUndeclared || staleWhileRevalidateMs > 0 || staleIfErrorMs > 0
 }
 
-/** Every change that replaces a value waits for all backups, so a healthy backup has what the primary has (requests.md Q2). */
+/**
+ * True if every change that replaces a value waits for all backups, so that a healthy backup is as current as the
+ * primary (requests.md Q2).
+ */
 export function hasCurrentBackups(definition: CacheDefinition): boolean {
   const { backups, backupAcks, load } = definition
   // Neither `refresh` nor a soft clear waits for backups.
   return backupAcks >= backups && load === undefined && !mayBeStale(definition)
 }
 
-/** Every member keeps the declarations of all others, up to `NAMESPACES_MAX`. So one process must not declare too many. */
+/** Maximum number of caches per process. Every member stores the declarations of all others, up to `NAMESPACES_MAX`. */
 const CACHES_MAX = 4_096
 
 /** The caches that this member has declared, by namespace. */

@@ -1,14 +1,16 @@
 /**
- * The caches that are declared somewhere in the mesh, and the versions of each (deletes.md T8).
+ * Tracks the caches that are declared anywhere in the mesh, and which versions of each are in use (deletes.md T8).
  *
- * During a deploy, two versions of a cache are in use side by side. Their values differ in shape, but come from the same
- * rows. So a change in one version has to reach the values of the other. The primary of a key has all versions of it. It
- * learns of a version from requests and records, and from the members that have declared it:
+ * During a deploy, two versions of a cache are in use side by side. Their values differ in shape but come from the same
+ * rows, so a change in one version must also reach the other. A key has the same primary in all versions. That member
+ * learns of a version from requests, from records, and from the members that have declared it:
  *
- *   a cache is declared, or a link is up ─▶ `declared` to the peers ─▶ in use until the last of these members has departed
- *                                                                       └─ and `tombstoneTtl` longer, for splits
+ *   a cache is declared, or a link comes up ─▶ `declared` is sent to the peers ─▶ the version is in use
  *
- * A member also stores values of caches that only others have declared. It learns their options in the same way.
+ * A version stays in use until the last member that declared it has departed, and for `tombstoneTtl` after that, in
+ * case of a split.
+ *
+ * A member also stores values of caches that only others have declared. The same message gives it their options.
  */
 
 import type { PeerId } from '../../base/ports/transport.ts'
@@ -28,13 +30,13 @@ const NONE: readonly string[] = []
 const UNDECLARED_LOAD_MS = durationMs(DEFAULT_LOAD_TIMEOUT, 'loadTimeout')
 
 interface DeclaredVersion {
-  /** The present members that have declared it, and how. */
+  /** The declaration of each present member that has declared this version. */
   readonly members: Map<PeerId, DeclaredCache>
-  /** The declaration of this member, or else the last one of a present peer. It stays when the last peer departs. */
+  /** This member's declaration, or else the latest one from a present peer. It is kept when the last peer departs. */
   cache: DeclaredCache | undefined
   /** Its values can be loaded again. */
   isLoadable: boolean
-  /** When the last of its members has departed. */
+  /** When the last member that declared it departed. */
   departedAtMs: number
 }
 
@@ -46,38 +48,38 @@ export interface CacheVersionsDeps extends Pick<Runtime, 'self' | 'clock' | 'tom
 }
 
 export class CacheVersions {
-  /** A cache was declared for the first time, or with other options for its storage. */
+  /** A cache was declared for the first time, or its `persist` or `maxBytes` has changed. */
   readonly learned = new Signal<DeclaredCache>()
   readonly #deps: CacheVersionsDeps
   readonly #declared = new Map<string, DeclaredVersion>()
-  /** The declarations of departed peers that still have a link. One that refutes its death does not tell them again. */
+  /** The declarations of departed peers that still have a link. A peer that refutes its death does not resend them. */
   readonly #suspended = new Map<PeerId, readonly DeclaredCache[]>()
 
   constructor(deps: CacheVersionsDeps) {
     this.#deps = deps
     const { self, catalog, links } = deps
-    links.up.on(({ peer }) => this.#tell([peer], catalog.definitions()))
+    links.up.on(({ peer }) => this.#sendDeclarations([peer], catalog.definitions()))
     links.down.on(peer => this.#suspended.delete(peer))
-    links.listen(['declared'], (peer, { caches }) => this.#heard(peer, caches))
+    links.listen(['declared'], (peer, { caches }) => this.#addDeclarations(peer, caches))
     catalog.declared.on(definition => {
-      const told = this.#declared.get(definition.namespace)?.members.get(self)
+      const previous = this.#declared.get(definition.namespace)?.members.get(self)
       const cache = declaredOf(definition)
-      this.#heard(self, [cache])
-      // An application may declare its cache anew for each request.
-      if (JSON.stringify(told) !== JSON.stringify(cache)) this.#tell(links.peers(), [definition])
+      this.#addDeclarations(self, [cache])
+      // An application may redeclare its cache on every request, so only changes are sent.
+      if (JSON.stringify(previous) !== JSON.stringify(cache)) this.#sendDeclarations(links.peers(), [definition])
     })
   }
 
-  /** The other versions of this cache that are known here. Nearly always there are none, and then this is one look-up. */
+  /** The other known versions of this cache. Usually there are none, which costs a single lookup. */
   othersOf(namespace: string): readonly string[] {
     const versions = this.#deps.topology.versionsOf(namespace)
     return versions.length < 2 ? NONE : versions.filter(version => version !== namespace)
   }
 
-  /** Any member may have values of this version, or load them. */
+  /** True if some member may still have values of this version, or load them. */
   isInUse(namespace: string): boolean {
     const version = this.#declared.get(namespace)
-    return version !== undefined && !this.#isOver(version)
+    return version !== undefined && !this.#isOutOfUse(version)
   }
 
   /** This version is out of use, and another version of its cache is in use. */
@@ -85,7 +87,7 @@ export class CacheVersions {
     return !this.isInUse(namespace) && this.othersOf(namespace).some(version => this.isInUse(version))
   }
 
-  /** A member has declared the cache with a loader or a `writer`, in whatever version. */
+  /** True if a member has declared any version of the cache with a loader or a `writer`. */
   isLoadable(namespace: string): boolean {
     return this.#deps.topology.versionsOf(namespace).some(version => this.#declared.get(version)?.isLoadable)
   }
@@ -95,24 +97,27 @@ export class CacheVersions {
     return this.#declared.get(namespace)?.cache
   }
 
-  /** Whether the values of a cache may lie on a disk. Undefined if no member has declared it. */
+  /** Whether the values of the cache may be persisted. Undefined if no member has declared it. */
   isPersisted(namespace: string): boolean | undefined {
     return this.declared(namespace)?.persist
   }
 
-  /** How much other regions have to do with the cache. Undefined if no member has declared it. */
+  /** The region mode of the cache. Undefined if no member has declared it. */
   regionsOf(namespace: string): RegionMode | undefined {
     return this.declared(namespace)?.regions
   }
 
-  /** The `loadTimeout` of a member. If it has not declared the cache, it uses the default, or lets a peer load. */
+  /**
+   * The `loadTimeout` that applies on a member. One that has not declared the cache either uses the default or
+   * delegates the load to a peer, so the longer of those two timeouts is returned.
+   */
   loadTimeoutMs(namespace: string, member = this.#deps.self): number {
     const version = this.#declared.get(namespace)
     const ownMs = version?.members.get(member)?.loadTimeoutMs
     return ownMs ?? Math.max(UNDECLARED_LOAD_MS, version?.cache?.loadTimeoutMs ?? 0)
   }
 
-  /** How long to wait for a load of a member. The load may wait at the gate for as long as it may run. */
+  /** How long to wait for a load on a member: up to one `loadTimeout` queued at the gate, and another one running. */
   loadWaitMs(namespace: string, member?: PeerId): number {
     return 2 * this.loadTimeoutMs(namespace, member)
   }
@@ -134,24 +139,27 @@ export class CacheVersions {
     return present.sort((a, b) => a.localeCompare(b, 'en', { numeric: true })).at(-1) ?? namespace
   }
 
-  /** Each known version costs each clear a tombstone. So one that is out of use and has no record here is forgotten. */
+  /**
+   * Removes the peer's declarations. Every clear writes a tombstone for each known version, so versions that are out of
+   * use and have no record here are forgotten.
+   */
   memberDeparted(peer: PeerId, store: Pick<Store, 'forgetIfEmpty'>): void {
     const nowMs = this.#deps.clock.monotonic()
     if (this.#deps.links.has(peer)) this.#suspended.set(peer, this.#declaredBy(peer))
     for (const [namespace, version] of this.#declared) {
-      const hasCounted = version.members.get(peer) === version.cache
+      const wasAdopted = version.members.get(peer) === version.cache
       if (version.members.delete(peer) && version.members.size === 0) version.departedAtMs = nowMs
-      const remaining = hasCounted ? [...version.members.values()].at(-1) : undefined
-      if (remaining !== undefined) this.#learn(version, remaining)
-      if (!this.#isOver(version) || !store.forgetIfEmpty(namespace)) continue
+      const remaining = wasAdopted ? [...version.members.values()].at(-1) : undefined
+      if (remaining !== undefined) this.#adoptDeclaration(version, remaining)
+      if (!this.#isOutOfUse(version) || !store.forgetIfEmpty(namespace)) continue
       this.#declared.delete(namespace)
       this.#deps.topology.forgetVersion(namespace)
     }
   }
 
-  /** The same process is back. */
+  /** Restores the declarations of a peer that has refuted its death. */
   memberReturned(peer: PeerId): void {
-    this.#heard(peer, this.#suspended.get(peer) ?? [])
+    this.#addDeclarations(peer, this.#suspended.get(peer) ?? [])
     this.#suspended.delete(peer)
   }
 
@@ -159,33 +167,33 @@ export class CacheVersions {
     return [...this.#declared.values()].flatMap(({ members }) => members.get(peer) ?? [])
   }
 
-  #isOver({ members, departedAtMs }: DeclaredVersion): boolean {
+  #isOutOfUse({ members, departedAtMs }: DeclaredVersion): boolean {
     return members.size === 0 && this.#deps.clock.monotonic() - departedAtMs >= this.#deps.tombstoneTtlMs
   }
 
-  #tell(peers: readonly PeerId[], definitions: readonly CacheDefinition[]): void {
+  #sendDeclarations(peers: readonly PeerId[], definitions: readonly CacheDefinition[]): void {
     for (let from = 0; from < definitions.length; from += DECLARED_MAX) {
       const caches = definitions.slice(from, from + DECLARED_MAX).map(declaredOf)
       for (const peer of peers) this.#deps.outbox.post(peer, 0, { type: 'declared', caches })
     }
   }
 
-  #heard(member: PeerId, caches: readonly DeclaredCache[]): void {
+  #addDeclarations(member: PeerId, caches: readonly DeclaredCache[]): void {
     for (const cache of caches) {
       const { namespace, hasLoader, hasWriter } = cache
       const isOwn = member === this.#deps.self
-      // A peer may send any number of names. The catalog limits those of this member.
+      // A peer could send any number of namespaces. This member's own are limited by the catalog.
       if (!isOwn && !this.#declared.has(namespace) && this.#declared.size >= NAMESPACES_MAX) continue
       const version = this.#declared.get(namespace) ?? newVersion()
       this.#deps.topology.learnVersion(namespace)
       version.members.set(member, cache)
       version.isLoadable ||= hasLoader || hasWriter
       this.#declared.set(namespace, version)
-      if (isOwn || this.#deps.catalog.definition(namespace) === undefined) this.#learn(version, cache)
+      if (isOwn || this.#deps.catalog.definition(namespace) === undefined) this.#adoptDeclaration(version, cache)
     }
   }
 
-  #learn(version: DeclaredVersion, cache: DeclaredCache): void {
+  #adoptDeclaration(version: DeclaredVersion, cache: DeclaredCache): void {
     const known = version.cache
     version.cache = cache
     if (known?.persist !== cache.persist || known.bytesMax !== cache.bytesMax) this.learned.emit(cache)

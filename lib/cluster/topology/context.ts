@@ -1,6 +1,6 @@
 /**
- * The context that every module of a member gets: clocks, links, answers about the mesh, and the declared caches. A
- * module names the parts that it uses with `Pick<Context, …>`.
+ * The dependencies that all modules of a member share: clocks, RPC, the topology and the declared caches. Each module
+ * selects the parts that it uses with `Pick<Context, …>`.
  */
 import type { RpcClient } from '../rpc/client.ts'
 import type { Links } from '../rpc/links.ts'

@@ -1,17 +1,18 @@
 /**
- * Turns the view into a partition table: the primary and the backups of each partition.
+ * Derives the partition table from the view: the primary and the backups of each partition.
  *
- * Partitions change hands between two messages, and never inside a question. A new view takes effect at the end of its
- * turn, or before the next request is served. Until then the old table answers all questions. When the new table takes
- * effect, `changed` tells all other modules at once.
+ * The table changes only between two messages, never during a lookup. A new view takes effect at the end of its event
+ * loop turn, or before the next request is served, and until then all lookups use the old table. When the new table
+ * takes effect, `changed` notifies all other modules synchronously.
  *
- * Several views of one turn make one table. The exception is a departing data member (placement.md S3):
+ * Several views in one turn are coalesced into one table, except when a data member departs (placement.md S3):
  *
  *   1. This member is primary of k. T joins and takes k over. A caller deletes k at T, and T leaves.
- *   2. Without the table in between, this member would still be primary of k, and answer the deleted value.
+ *   2. If the table with T were skipped, this member would stay primary of k, and return the deleted value.
  *
- * So the view that still has the departing member takes effect first. That is needless if members have only departed since
- * the last table, because then this member has lost no partition. So the many departures of a deploy share a table.
+ * The view that still has the departing member is therefore applied first. That is unnecessary if the only changes
+ * since the last table were departures, which take no partition from this member. The many departures of a deploy can
+ * thus share one table.
  */
 import { getOrMake } from '../../base/get-or-make.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
@@ -26,7 +27,7 @@ import { RecentLosses } from './recent-losses.ts'
 
 /** Ranks in the table: the primary and up to three backups. */
 const RANKS = 4
-/** A partition passes from one living member to another within this time, also on a busy machine (requests.md Q4). */
+/** Upper bound on the handoff of a partition between two live members, even on a busy machine (requests.md Q4). */
 const MOVE_MS_MAX = 1_500
 
 /** The difference between two partition tables, for this member. */
@@ -37,7 +38,7 @@ export interface PartitionChange {
   readonly joined: readonly PeerId[]
   /** Members that had partitions, or were about to have some. */
   readonly departed: readonly PeerId[]
-  /** Partitions that have another primary. */
+  /** Partitions whose primary has changed. */
   readonly moved: readonly number[]
   /** Partitions that this member was primary of, and is not any more. */
   readonly lost: readonly number[]
@@ -57,17 +58,17 @@ export class PartitionMap {
   readonly losses: RecentLosses
   readonly partitioner: Partitioner
   table: PartitionTable
-  /** The table that comes next, when all members have the weight that they will have. */
+  /** The table that will apply once every member has its planned weight (`nextWeight`). */
   next: PartitionTable
-  /** The view that both tables were made from. */
+  /** The view from which both tables were built. */
   view: View
   /** Equal hashes mean that the same processes have partitions, or will have some. Their weights may differ. */
   processesHash: number
   /** See `processesIn`. */
   #processes: ReadonlyMap<PeerId, number>
-  /** The number of partitions of this member, counted on request. */
-  #owned: number | undefined
-  /** By partition: until when it counts as moving. */
+  /** The number of partitions that this member is primary of, computed lazily. */
+  #primaryCount: number | undefined
+  /** For each partition, the time until which a handoff may be in progress. */
   readonly #movesUntilMs = new Float64Array(PARTITIONS)
 
   constructor(deps: PartitionMapDeps) {
@@ -88,7 +89,8 @@ export class PartitionMap {
     this.view = deps.membership.view
     this.#processes = processesIn(this.view)
     this.processesHash = hashOf(this.#processes)
-    this.table = this.next = this.#build([])
+    this.next = this.#build([])
+    this.table = this.next
   }
 
   /** See `Topology.holders`. */
@@ -97,27 +99,27 @@ export class PartitionMap {
   }
 
   primaryPartitions(): number {
-    this.#owned ??= this.table.partitionsOf(this.#deps.self).length
-    return this.#owned
+    this.#primaryCount ??= this.table.partitionsOf(this.#deps.self).length
+    return this.#primaryCount
   }
 
-  /** How long the partition may still be on its way from a previous primary that lives. */
+  /** How much longer a handoff of the partition from a live previous primary may take. */
   movingMs(partition: number): number {
     return Math.max(0, (this.#movesUntilMs[partition] as number) - this.#deps.clock.monotonic())
   }
 
-  /** Makes the table follow the latest view. */
+  /** Updates the tables to the latest view. */
   applyView(): void {
-    this.#bringTo(this.#deps.membership.view)
+    this.#apply(this.#deps.membership.view)
   }
 
-  /** The new view takes effect later in this turn. If a data member departs, the old view may have to take effect first. */
+  /** The new view is applied later in this turn. If a data member departs, the old view may have to be applied now. */
   viewChanged(before: View, after: View): void {
     if (before === this.view || before.hash === after.hash) return
-    if (before.hasDataMemberBeyond(after) && before.hasDataMemberBeyond(this.view)) this.#bringTo(before)
+    if (before.hasDataMemberBeyond(after) && before.hasDataMemberBeyond(this.view)) this.#apply(before)
   }
 
-  #bringTo(view: View): void {
+  #apply(view: View): void {
     const viewBefore = this.view
     const before = this.table
     const nextBefore = this.next
@@ -134,7 +136,7 @@ export class PartitionMap {
     if (!hasChanged) return
     const { moved, lost, won } = this.#movesTo(after)
     this.table = after
-    this.#owned = undefined
+    this.#primaryCount = undefined
     const hasReturned = joined.some(id => after.has(id) && viewBefore.get(id)?.status === 'dead')
     if (after !== before) this.losses.tableChanged(before, after, hasReturned)
     this.changed.emit({ before, after, joined, departed, moved, lost, won })
@@ -155,7 +157,7 @@ export class PartitionMap {
     return { moved, lost, won }
   }
 
-  /** A known table that places the members alike, or else a new one. That takes over rows of the first known one. */
+  /** Reuses a known table with the same placement, or builds a new one incrementally from the first known table. */
   #tableOf(placed: readonly Placed[], known: readonly PartitionTable[]): PartitionTable {
     const digest = digestOf(placed)
     return known.find(table => table.digest === digest) ?? this.#build(placed, known[0])
@@ -166,14 +168,14 @@ export class PartitionMap {
   }
 }
 
-/** The data members with the weight that they have now, or with the one that they will have. */
+/** The data members, with either their current or their planned weight. */
 function placedIn(view: View, when: keyof Places): Placed[] {
   const members = view
     .present()
     .filter(({ status }) => status === 'alive')
     .map(record => getOrMake(places, record, placesOf)[when])
   const placed = members.filter(({ weight }) => weight > 0)
-  // Somebody may have copied the files of a member. Then the first one holds the placement id.
+  // If persisted files were copied, several members may claim one placement id. The lowest member id keeps it.
   const holders = new Map<string, PeerId>()
   for (const { id, placementId } of placed)
     if (placementId !== undefined && id <= (holders.get(placementId) ?? id)) holders.set(placementId, id)
@@ -187,7 +189,7 @@ interface Places {
   readonly next: Placed
 }
 
-/** A view shares nearly all records with the one before. So their places, and the digests of these, are made once. */
+/** A view shares nearly all records with its predecessor, so their placement inputs and digests are computed once. */
 const places = new WeakMap<MemberRecord, Places>()
 
 function placesOf({ id, placementId, weight, nextWeight, zone, host }: MemberRecord): Places {
@@ -201,7 +203,7 @@ function placesOf({ id, placementId, weight, nextWeight, zone, host }: MemberRec
   return { now, next: nextWeight === weight ? now : { ...now, weight: nextWeight } }
 }
 
-/** The processes that have partitions, will have some, or still hand theirs over: their instance ids by member. */
+/** The instance id of each member that has partitions, is about to take some, or is still handing them over. */
 function processesIn(view: View): ReadonlyMap<PeerId, number> {
   const processes = new Map<PeerId, number>()
   for (const { id, instanceId, status, weight, nextWeight } of view.present())
@@ -209,7 +211,9 @@ function processesIn(view: View): ReadonlyMap<PeerId, number> {
   return processes
 }
 
-/** Instance ids are random, so the sum of their low bits will do. It is a number even if a peer has sent `Infinity`. */
+/**
+ * Instance ids are random, so a sum of their low bits is a sufficient hash. It stays finite if a peer sends `Infinity`.
+ */
 function hashOf(processes: ReadonlyMap<PeerId, number>): number {
   let sum = 0
   for (const instanceId of processes.values()) sum += instanceId >>> 0

@@ -1,6 +1,7 @@
 /**
- * Answers questions about the mesh: which members are here, which one is primary of a key, and which can be reached. A
- * caller can also wait until one of these answers changes.
+ * The interface through which other modules query the mesh: which members are present, which one is the primary of a
+ * key, and which are reachable. It combines the membership, the partition map and the links. Callers can also wait for
+ * the next change to any of these.
  */
 
 import { MeshError } from '../../base/errors.ts'
@@ -18,7 +19,7 @@ import type { PartitionMap } from './partition-map.ts'
 import type { RecentLosses } from './recent-losses.ts'
 
 export interface TopologyDeps extends Pick<Runtime, 'self' | 'mesh' | 'clock'> {
-  /** This member refuses calls while it hears fewer members. */
+  /** This member refuses calls while fewer members than this are responding. */
   readonly minMembers: number
   readonly client: RpcClient
   readonly links: Links
@@ -47,12 +48,14 @@ export class Topology {
 
   // ── this member ──
 
-  /** This member leaves, and the others have its partitions already. */
+  /** True if this member is leaving, and its partitions have already been reassigned. */
   isLeaving(): boolean {
     return this.state === 'leaving' && !this.table().has(this.self)
   }
 
-  /** Throws if this member has left or sees too few others. It runs for every call, so it is short enough to be inlined. */
+  /**
+   * Throws if this member has left, or lacks `minMembers`. It runs on every call, so it is kept small enough to inline.
+   */
   checkServing(): void {
     this.checkOpen()
     if (!this.hearsEnough()) throw this.tooFewMembers()
@@ -66,16 +69,18 @@ export class Topology {
   /** False while others may have declared this member dead. */
   isCertain(): boolean {
     const { certainUntilMs, tickedWallMs } = this.#membership
-    // A member that is alone does not have to read the clock for each read.
+    // Fast path: a member that is alone need not read the clocks on every read.
     if (certainUntilMs === Number.POSITIVE_INFINITY) return true
     const { clock } = this.#deps
-    // Each clock may hide a stall. The monotonic one pauses while a machine sleeps, and the other can be set back.
+    // Either clock alone can miss a stall: the monotonic one stops during a suspend, and the wall clock can be set
+    // back.
     return clock.monotonic() < certainUntilMs && clock.wall() - tickedWallMs < LEASE_MS
   }
 
   /**
-   * Undefined if a request of the peer may be served now. A peer that counts as dead must first refute that (membership.md M5).
-   * It comes from the other side of a split, where this member may count as dead too.
+   * Returns undefined if a request from the peer may be served now, and otherwise a promise to wait for. A peer that is
+   * marked dead must first refute that (membership.md M5): it comes from the other side of a split, where this member
+   * may be marked dead too.
    */
   whenRefuted(peer: PeerId): Promise<void> | undefined {
     this.applyView()
@@ -88,12 +93,15 @@ export class Topology {
     return new MeshError('ERR_MESH_LEFT', `This member has left the mesh '${mesh}'. Create a new one to go on.`)
   }
 
-  /** False on the smaller side of a split (`minMembers`). */
+  /** False if fewer than `minMembers` members are responding, as on the smaller side of a split. */
   hearsEnough(): boolean {
     return this.#deps.minMembers <= 1 || this.membersHeard() >= this.#deps.minMembers
   }
 
-  /** A member that is back counts only when the table has it, because writes must wait for it as a backup. */
+  /**
+   * The number of responding members, for `minMembers`. A member that has returned counts only once it is in the
+   * partition table, because writes must wait for it as a backup.
+   */
   membersHeard(): number {
     return this.#membership.peers.membersHeard(this.#deps.clock.monotonic(), this.#partitionMap.view)
   }
@@ -108,7 +116,7 @@ export class Topology {
 
   // ── the view ──
 
-  /** The hash of the view that the partition table was made from. Members with equal hashes have equal tables. */
+  /** The hash of the view from which the partition table was built. Members with equal hashes have equal tables. */
   viewHash(): number {
     return this.#partitionMap.view.hash
   }
@@ -144,49 +152,50 @@ export class Topology {
     return this.#membership.view.records.get(peer)
   }
 
-  /** The name for people, or the id of an unknown peer. Give `record` for a process that the view may have replaced. */
+  /** The peer's display name, or its id if it is unknown. Pass `record` if the view may already show its successor. */
   nameOf(peer: PeerId, record = this.recordOf(peer)): string {
     return record === undefined ? peer : this.#membership.view.nameOf(record)
   }
 
-  /** Undefined if the peer has departed. One that has said goodbye still answers until its link is down. */
+  /**
+   * Undefined if the peer has departed and has no link. A peer that has left keeps responding until its link closes.
+   */
   instanceIdOf(peer: PeerId): number | undefined {
     const { view } = this.#membership
-    const isHere = isPresentIn(view, peer) || peer === this.self || this.#deps.links.has(peer)
-    return isHere ? view.get(peer)?.instanceId : undefined
+    const isAvailable = isPresentIn(view, peer) || peer === this.self || this.#deps.links.has(peer)
+    return isAvailable ? view.get(peer)?.instanceId : undefined
   }
 
-  /** Makes the views of this member and the peer equal. Never rejects. */
+  /** Syncs views with the peer, and applies the result to the partition table. Never rejects. */
   syncViewWith(peer: PeerId): Promise<void> {
     return this.#membership.syncViewWith(peer).then(() => this.applyView())
   }
 
-  /** Makes the partition table follow the latest view. This happens between two messages, and never inside a question. */
+  /** Updates the partition table to the latest view. This happens between two messages, never during a lookup. */
   applyView(): void {
     if (this.#membership.view !== this.#partitionMap.view) this.#partitionMap.applyView()
   }
 
-  /** Members that were lost a short time ago. */
   get losses(): RecentLosses {
     return this.#partitionMap.losses
   }
 
-  /** See `Protocol.servesSinceMs`. */
+  /** See `MembershipProtocol.servesSinceMs`. */
   servesSinceMs(): number {
     return this.#membership.peers.servesSinceMs
   }
 
-  /** Another member has partitions, and can be reached. */
+  /** True if this member has a link to another member that has partitions. */
   isServed(): boolean {
     return this.dataMembers().some(({ id }) => this.#deps.links.has(id))
   }
 
-  /** No member has partitions, and none will have some. */
+  /** True if no member has partitions, or is about to take any. */
   isDeserted(): boolean {
     return this.table().ids.length + this.nextTable().ids.length === 0
   }
 
-  /** Another member has given up its partitions, and offers its records only until its deadline. */
+  /** True if a linked member has given up its partitions, and offers its records only until its leave deadline. */
   isAnyHandingOver(): boolean {
     return this.members().some(
       ({ id, status, weight }) => status === 'leaving' && weight > 0 && this.#deps.links.has(id)
@@ -195,12 +204,12 @@ export class Topology {
 
   // ── partitions ──
 
-  /** The partition table of now. Do not store it, because the next view replaces it. */
+  /** The current partition table. Do not keep a reference, because the next view replaces it. */
   table(): PartitionTable {
     return this.#partitionMap.table
   }
 
-  /** The table that comes next, when the members that join or leave have done so. */
+  /** The table that will apply once the joining and leaving members have finished. */
   nextTable(): PartitionTable {
     return this.#partitionMap.next
   }
@@ -209,7 +218,7 @@ export class Topology {
     return this.#partitionMap.partitioner.partitionOf(namespace, key)
   }
 
-  /** The known versions of this cache. One member is primary of a key in all of them. */
+  /** The known versions of this cache. A key has the same primary in all of them (placement.md S4). */
   versionsOf(namespace: string): readonly string[] {
     return this.#partitionMap.partitioner.versionsOf(namespace)
   }
@@ -240,8 +249,8 @@ export class Topology {
   }
 
   /**
-   * The members of a partition, by rank. The primary is the first. With `backups`, only the replicas of such a record.
-   * If the table has too few members for them, those of the next table fill the gap.
+   * The replicas of a partition by rank, primary first. If `backups` is given, only the replicas of a record with that
+   * many backups. If the current table has too few members for that, members of the next table fill the gap.
    */
   replicasOf(partition: number, backups?: number): readonly PeerId[] {
     const { table, next } = this.#partitionMap
@@ -258,22 +267,22 @@ export class Topology {
     return peer === this.self ? this.isCertain() : this.#deps.links.has(peer)
   }
 
-  /** The peer is not cut off, and has answered its calls in time (requests.md Q2). So it will answer a read. */
+  /** True if the peer is not cut off and has answered recent calls in time, so a read can go to it (requests.md Q2). */
   isHealthy(peer: PeerId): boolean {
     return !this.isCutOff(peer) && !this.#deps.client.isSilent(peer)
   }
 
-  /** The member that relays the link to this peer, because the path between the two is broken. */
+  /** The member that relays the link to this peer, if the direct path is broken. */
   relayOf(peer: PeerId): PeerId | undefined {
     return this.#deps.links.relayOf(peer)
   }
 
-  /** The peer has not answered for 2.5 s, and nobody hears it. So it counts for nothing. */
+  /** True if the peer has been silent for 2.5 s, and no indirect probe has reached it (membership.md M4). */
   isSuspect(peer: PeerId): boolean {
     return this.#membership.peers.isSuspect(peer)
   }
 
-  /** See `Protocol.hasExited`. */
+  /** See `MembershipProtocol.hasExited`. */
   hasExited(peer: PeerId): boolean {
     return this.#membership.peers.hasExited(peer)
   }
@@ -288,14 +297,14 @@ export class Topology {
     return this.#membership.peers.isAnySilent(this.#deps.clock.monotonic())
   }
 
-  /** The peer has no link, or nobody hears it. So it is not merely slow. */
+  /** True if the peer has no link or is a suspect, as opposed to being merely slow. */
   isCutOff(peer: PeerId): boolean {
     return !this.isReachable(peer) || this.isSuspect(peer)
   }
 
   // ── waiting ──
 
-  /** Callers that wait for a member may try again: a link, the view, a suspicion or the state of this member has changed. */
+  /** Wakes the waiting callers so that they retry. Called when a link, the view, a suspicion or `state` changes. */
   changed(): void {
     this.#waiters.wakeAll()
   }
