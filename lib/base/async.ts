@@ -1,4 +1,6 @@
-/** Calls that wait: for a time, for a condition, or until a signal ends them. Some of them keep this process alive. */
+/**
+ * Helpers that wait for a delay, a condition or an abort signal, and the count of callers that keeps a process alive.
+ */
 
 import { Waiters } from './waiters.ts'
 
@@ -11,7 +13,10 @@ export function pause(clock: Pick<Timers, 'after'>, ms: number): Promise<void> {
   return new Promise(resolve => clock.after(ms, resolve))
 }
 
-/** Calls `work` later, but in the async context of now. A promise carries the context, and a callback does not. */
+/**
+ * Returns a function that runs `work` once, in the current async context. A promise carries that context; a plain
+ * callback does not.
+ */
 export function inThisContext<T>(work: (value: T) => void): (value: T) => void {
   let call = (_: T): void => {}
   const called = new Promise<T>(resolve => {
@@ -21,7 +26,7 @@ export function inThisContext<T>(work: (value: T) => void): (value: T) => void {
   return call
 }
 
-/** The result of the work, or undefined if the time is up first. The work itself goes on. */
+/** Resolves with the result of `work`, or with undefined on timeout. The work is not cancelled. */
 export function within<T>(clock: { after(ms: number, fn: () => void): () => void }, ms: number, work: Promise<T>) {
   return new Promise<T | undefined>((resolve, reject) => {
     const disarm = clock.after(ms, () => resolve(undefined))
@@ -29,7 +34,10 @@ export function within<T>(clock: { after(ms: number, fn: () => void): () => void
   })
 }
 
-/** A promise is no value, and the error says so. Nobody awaits it then, and its rejection would crash the process. */
+/**
+ * Marks a promise as handled that was given where a value was expected. The caller throws an error and never awaits it,
+ * so its rejection would otherwise crash the process.
+ */
 export function disregard(value: unknown): void {
   if (isPromise(value)) value.catch(() => {})
 }
@@ -40,21 +48,22 @@ export function isPromise(value: unknown): value is Promise<unknown> {
 }
 
 /**
- * Asks until it is so, or the time of the monotonic clock is `untilMs`. Many waits complete with one round trip, so it
- * asks soon.
+ * Polls until the condition holds, or the monotonic clock reaches `untilMs`. Many waits complete within one round trip,
+ * so the first poll comes early.
  */
-export async function waitUntil(clock: Timers, untilMs: number, isSo: () => boolean): Promise<void> {
-  for (let ms = 1; !isSo() && clock.monotonic() < untilMs; ms = Math.min(2 * ms, CHECK_EVERY_MS))
+export async function waitUntil(clock: Timers, untilMs: number, condition: () => boolean): Promise<void> {
+  for (let ms = 1; !condition() && clock.monotonic() < untilMs; ms = Math.min(2 * ms, CHECK_EVERY_MS))
     await pause(clock, Math.min(ms, untilMs - clock.monotonic()))
 }
 
 const CHECK_EVERY_MS = 10
 
 /**
- * The functions to call when a signal aborts. All calls with one signal share one listener on it. A request handler may
- * make eleven cache calls with its signal. With eleven listeners Node would warn of a leak that is none.
+ * The callbacks to run when a signal aborts. All calls with one signal share one listener, because a request handler
+ * may pass its signal to many cache calls, and Node warns of a leak above ten listeners.
  *
- * The listener goes with the last call. Node keeps a signal of `AbortSignal.any` in memory while it has a listener.
+ * The listener is removed with the last callback, because Node retains a signal from `AbortSignal.any` while it has
+ * one.
  */
 const listenerOf = new WeakMap<AbortSignal, AbortListener>()
 
@@ -87,7 +96,7 @@ export function whenAborted(signal: AbortSignal, onAbort: () => void): () => voi
   }
 }
 
-/** The result of the work, or a rejection with the reason of the signal if that comes first. The work itself goes on. */
+/** Resolves with the result of `work`, or rejects with the signal's reason if it aborts first. The work continues. */
 export function orAborted<T>(signal: AbortSignal | undefined, work: () => Promise<T>): Promise<T> {
   if (signal === undefined) return work()
   if (signal.aborted) return Promise.reject(signal.reason)
@@ -98,16 +107,16 @@ export function orAborted<T>(signal: AbortSignal | undefined, work: () => Promis
 }
 
 /**
- * The same, and the caller is counted as long as it waits. So the work must not wait for the application without a
- * deadline, or the process might never exit.
+ * Like `orAborted`, and the waiting caller keeps the process alive. The work must therefore not wait for the
+ * application without a deadline, or the process might never exit.
  */
 export function unlessAborted<T>(signal: AbortSignal | undefined, work: () => Promise<T>): Promise<T> {
   return awaited(orAborted(signal, work))
 }
 
 /**
- * The number of callers in this process that wait for a mesh. The timers of a mesh keep no process alive, but some
- * calls complete only by a timer. So a process that runs out of work asks `hasCallers` before it exits.
+ * The number of callers in this process that are waiting for a mesh. The timers of a mesh do not keep a process alive,
+ * but some calls complete only through a timer. An idle process therefore checks `hasCallers` before it exits.
  */
 let callerCount = 0
 let isTimeVirtual = false
@@ -133,7 +142,7 @@ export function awaited<T>(call: Promise<T>): Promise<T> {
 
 const callerEnded = (): void => callersEnded(1)
 
-/** Callers now wait in virtual time, which may never go on. From here on none of them keeps the process alive. */
+/** Stops waiting callers from keeping the process alive, because virtual time may never advance. */
 export function useVirtualTime(): void {
   isTimeVirtual = true
 }

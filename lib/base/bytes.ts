@@ -15,7 +15,7 @@ const decoder = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true })
  */
 const SHORT_TEXT_UNITS_MAX = 96
 
-/** Bytes from outside do not have the shape that they must have. The link that they came over is closed and counted. */
+/** Received bytes are not in the expected format. The link that they arrived on is closed, and that is counted. */
 export class Malformed extends Error {
   constructor(problem: string) {
     super(`malformed bytes: ${problem}`)
@@ -76,7 +76,7 @@ export class ByteWriter {
     this.#length += 4 + written
   }
 
-  /** Takes back the bytes behind this length. */
+  /** Truncates the written bytes to this length. */
   cut(length: number): void {
     this.#length = length
   }
@@ -123,7 +123,7 @@ export class ByteWriter {
 }
 
 const KNOWN_BITS = 10
-/** The strings that `repeatedText` has read, by a hash of their bytes. A string replaces the one before it in its place. */
+/** A direct-mapped cache of the strings that `repeatedText` has read, indexed by a hash of their bytes. */
 const knownTexts = new Array<{ readonly bytes: Uint8Array; readonly text: string } | undefined>(2 ** KNOWN_BITS)
 
 export class ByteReader {
@@ -173,7 +173,7 @@ export class ByteReader {
   /** Returns a view. A caller that stores it copies it first, because the view keeps the whole frame in memory. */
   bytes(max: number, name: string): Uint8Array {
     const length = this.length(max, name)
-    // A view takes a hundred bytes itself, so all empty ones are the same.
+    // A view itself takes about a hundred bytes, so all empty results share one.
     if (length === 0) return NO_BYTES
     return new Uint8Array(this.#memory, this.#offset + this.#take(length), length)
   }
@@ -183,7 +183,7 @@ export class ByteReader {
     return this.#textAt(this.#take(length), length, name)
   }
 
-  /** Reads one of a few strings that come again and again, like the names of caches. The result is `interned`. */
+  /** Reads a string from a small, recurring set, such as the names of caches. The result is `interned`. */
   repeatedText(max: number, name: string): string {
     const length = this.length(max, name)
     const at = this.#take(length)

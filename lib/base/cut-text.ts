@@ -1,4 +1,4 @@
-/** Shortens strings for messages. UTF-8 has no place for half of a surrogate pair, so a cut never divides one. */
+/** Truncates strings for messages. UTF-8 cannot encode half of a surrogate pair, so a pair is never split. */
 
 /** Shortens a string to `unitsMax` code units. A shortened string ends with an ellipsis. No result has half a pair. */
 export function cutText(text: string, unitsMax: number): string {

@@ -13,7 +13,7 @@ interface ErrorMeaning {
   readonly todo: string
 }
 
-/** All codes. A test compares them with the table of errors in the README. */
+/** All codes. The table in `docs/reference/errors.md` is generated from them. */
 export const ERROR_CODES = {
   ERR_MESH_OPTION: {
     when: 'An option or argument is missing, unknown or of the wrong type.',

@@ -1,12 +1,14 @@
 /**
- * A map for things under way, which gains and loses entries all the time.
+ * A map for in-flight work, in which entries are added and deleted all the time.
  *
- * V8 replaces the table of such a `Map` again and again, and each old table refers to the next one. Once a single table has
- * reached the old generation, all later tables stay in memory until the next full collection, with the values in them. That
- * makes each minor collection of the application several times as long. So this class begins a new `Map` now and then.
+ * V8 repeatedly replaces the hash table of such a `Map`, and each old table refers to the next one. Once one table has
+ * reached the old generation, all later tables and their values stay in memory until the next full collection. That
+ * makes each minor collection of the application several times as long, so this class periodically starts a new `Map`.
  */
 
-/** The map is renewed after so many calls of `set`. A larger one waits longer, because all its entries are copied. */
+/**
+ * The minimum number of `set` calls between renewals. A larger map waits longer, because all its entries are copied.
+ */
 const SETS_MIN = 64
 
 export class HighChurnMap<K, V> {
@@ -30,7 +32,7 @@ export class HighChurnMap<K, V> {
     return this.#map.delete(key)
   }
 
-  /** The keys of this moment, in the order in which they came. */
+  /** A snapshot of the keys, in insertion order. */
   keys(): K[] {
     return [...this.#map.keys()]
   }

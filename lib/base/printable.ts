@@ -1,6 +1,6 @@
 /**
- * Text that stays in its line. Keys, hosts and errors come from others. A line break in one of them could forge a line of
- * the log, and other control characters could change what a terminal shows.
+ * Escapes untrusted text, such as keys, hosts and errors. A line break in it could forge a log line, and other control
+ * characters could change what a terminal shows.
  */
 
 /** Replaces control characters and line breaks by their escapes. */

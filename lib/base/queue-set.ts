@@ -1,4 +1,6 @@
-/** A set that finds its oldest value at once. A `Set` passes all deleted values first, which is slow for a long queue. */
+/**
+ * A set with fast access to its oldest value. A `Set` first skips all deleted values, which is slow in a long queue.
+ */
 import { SequenceMap } from './sequence-map.ts'
 
 export class QueueSet<V> {

@@ -1,14 +1,13 @@
 /**
- * A map whose keys are numbers that mostly rise, like the numbers of calls. Its entries are in the order of their
- * numbers.
+ * A sorted map for numeric keys that mostly increase, such as call ids.
  *
- * It lies in two arrays, so it does not burden the garbage collector as a `Map` would (`high-churn-map.ts`).
+ * It is stored in two arrays, so it does not burden the garbage collector as a `Map` would (`high-churn-map.ts`).
  */
 export class SequenceMap<V> {
   readonly #numbers: number[] = []
   /** The value of each number. It is undefined if the entry was deleted. */
   readonly #values: (V | undefined)[] = []
-  /** All entries before this place are deleted. */
+  /** All entries before this index are deleted. */
   #from = 0
   #size = 0
 
@@ -53,14 +52,16 @@ export class SequenceMap<V> {
     return true
   }
 
-  /** The entries of this moment. Both lists are copied, because a delete may move all entries. */
+  /** Iterates over a snapshot. Both arrays are copied, because a delete may move all entries. */
   *[Symbol.iterator](): Iterator<readonly [number, V]> {
     const numbers = [...this.#numbers]
     for (const [place, value] of [...this.#values].entries())
       if (value !== undefined) yield [numbers[place] as number, value]
   }
 
-  /** The place of this number, or where it belongs. Nearly always, a new number is the highest and an old one the lowest. */
+  /**
+   * The index of this number, or its insertion point. Usually a new number is the highest, and an old one the lowest.
+   */
   #placeOf(number: number): number {
     let low = this.#from
     let high = this.#numbers.length
@@ -88,5 +89,5 @@ export class SequenceMap<V> {
   }
 }
 
-/** So many deleted entries may stay in the lists. */
+/** The arrays are compacted when the deleted entries outnumber the live ones by more than this. */
 const DELETED_MAX = 256

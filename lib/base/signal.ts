@@ -1,8 +1,8 @@
 /**
- * An event that a module tells without knowing who listens. Calls go down from module to module, and signals come up.
+ * A typed event emitter for a single event. Modules call the layers below them, and notify those above through signals.
  *
- * Listeners run at once, in the order in which they subscribed. A signal is a plain loop, so that it can stand where a
- * request passes.
+ * Listeners run synchronously, in the order in which they subscribed. `emit` is a plain loop, so it is cheap enough for
+ * the request path.
  */
 export class Signal<T> {
   readonly #listeners: ((event: T) => void)[] = []

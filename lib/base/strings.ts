@@ -29,8 +29,8 @@ export function shortAscii(bytes: Uint8Array, from: number, length: number): str
 }
 
 /**
- * The one copy of this string that V8 uses for the names of properties. It compares two such strings by their address, and
- * all others unit by unit. A call looks up its namespace and its peer in a dozen maps.
+ * Returns the internalized copy of the string, which V8 uses for property names. V8 compares such strings by address,
+ * and all others by content. That matters because a call looks up its namespace and its peer in a dozen maps.
  */
 export function interned(text: string): string {
   return Object.keys({ __proto__: null, [text]: 0 })[0] as string

@@ -19,7 +19,7 @@ export function fieldOf(object: object, name: string): unknown {
   return attempt(() => (object as Record<string, unknown>)[name])
 }
 
-/** Undefined if it throws, as a getter, a proxy or a damaged text may. */
+/** Returns undefined if `work` throws, as it may for a getter, a proxy or malformed text. */
 export function attempt<T>(work: () => T): T | undefined {
   try {
     return work()

@@ -58,7 +58,7 @@ interface Walk {
   bytes: number
 }
 
-/** A refusal while the calls return: the steps of its path, innermost first, and the object of each step. */
+/** A refusal, built as the recursion unwinds: the steps of its path, innermost first, and the object at each step. */
 interface Problem {
   readonly reason: string
   readonly isTooLarge: boolean

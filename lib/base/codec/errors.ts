@@ -20,7 +20,7 @@ export type LoadFailure = Error & Record<string, unknown>
 const CAUSES_MAX = 3
 const FIELDS_MAX = 50
 const STACK_LINES_MAX = 4
-/** It fits into a failure, even if each unit needs six bytes in JSON. */
+/** A message of this length fits into `FAILURE_BYTES_MAX`, even if each code unit takes six bytes in JSON. */
 const SHORT_MESSAGE_UNITS_MAX = 1_000
 
 /** The first two are encoded apart from the fields. The others may be raw HTTP text, with credentials. */
@@ -72,7 +72,7 @@ function describe(thrown: unknown, causesLeft: number): Encoded & { readonly mes
   }
 }
 
-/** The places of a stack trace, without the name and message in front of them. */
+/** The frames of a stack trace, without the name and message in front of them. */
 function stackFrames(stack: unknown): string | undefined {
   if (typeof stack !== 'string') return undefined
   const frames = stack
@@ -98,7 +98,7 @@ function rebuild(encoded: Encoded, causesLeft: number): LoadFailure {
   const name = textOr('Error', encoded.name, NAME_UNITS_MAX)
   const error = new Error(typeof encoded.message === 'string' ? encoded.message : '') as LoadFailure
   setHidden(error, 'name', name)
-  // Without the stack of this place, because nothing went wrong here.
+  // The local stack is omitted, because the error did not occur here.
   const frames = typeof encoded.stack === 'string' ? `\n${encoded.stack}` : ''
   setHidden(error, 'stack', `${name}: ${error.message}${frames}`)
   for (const [field, value] of Object.entries(encoded)) if (isFieldName(field) && !isObject(value)) error[field] = value

@@ -11,7 +11,7 @@ interface Memory {
 const memories = new WeakMap<ArrayBufferLike, Memory>()
 let lastNumber = 0
 
-/** A copy that can grow by so many bytes. */
+/** A copy that can grow by `headroomBytes`. */
 export function withHeadroom(bytes: Uint8Array, headroomBytes: number): Uint8Array {
   const memory = new Uint8Array(bytes.length + Math.ceil(headroomBytes))
   memory.set(bytes)
@@ -19,7 +19,7 @@ export function withHeadroom(bytes: Uint8Array, headroomBytes: number): Uint8Arr
   return memory.subarray(0, bytes.length)
 }
 
-/** The same bytes with more behind them. Undefined if there is no headroom, or if other bytes have taken it. */
+/** Appends `more` in place. Returns undefined if there is no headroom, or another append has already used it. */
 export function grownBy({ buffer, length }: Uint8Array, more: Uint8Array): Uint8Array | undefined {
   const memory = memories.get(buffer)
   if (memory?.writtenBytes !== length || length + more.length > buffer.byteLength) return undefined
@@ -30,8 +30,9 @@ export function grownBy({ buffer, length }: Uint8Array, more: Uint8Array): Uint8
 }
 
 /**
- * The number of the memory, if the bytes are those of a growing value. Then they need no copy to last, and later bytes with
- * this number begin with the same ones. Bytes of a message lie in memory that is used again.
+ * The id of the underlying buffer, if the bytes belong to a growing value. Such bytes can be kept without a copy, and
+ * later bytes with the same id have them as a prefix. The bytes of a message, in contrast, are in memory that is
+ * reused.
  */
 export function memoryOf(bytes: Uint8Array): number | undefined {
   return memories.get(bytes.buffer)?.number

@@ -25,7 +25,7 @@ export type Key = string | readonly KeyPart[]
  */
 export const KEY_BYTES_MAX = 8_000
 
-/** A key of so few code units needs no count of its bytes, because a unit takes at most three. */
+/** Up to this many code units, the byte length needs no check, because a unit takes at most three bytes. */
 const UNCHECKED_UNITS_MAX = Math.floor(KEY_BYTES_MAX / 3)
 
 const EXPECTED = 'a non-empty string or a non-empty array of strings, finite numbers and booleans'

@@ -53,7 +53,7 @@ export function decodeCount(bytes: Uint8Array): number {
   return new DataView(bytes.buffer, bytes.byteOffset, 8).getFloat64(0, true)
 }
 
-/** True if the number is exact. Beyond that range, adding one would change nothing, and nobody would notice. */
+/** True within the range of safe integers. Beyond it, an increment could silently have no effect. */
 export function isExact(count: number): boolean {
   return Math.abs(count) <= Number.MAX_SAFE_INTEGER
 }

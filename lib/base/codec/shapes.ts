@@ -14,7 +14,7 @@ export type Shape = readonly string[]
 /** msgpackr has this many record ids of one byte. */
 const SHAPES_MAX = 32
 const SHAPE_NAMES_MAX = 128
-/** Of all shapes of one value. */
+/** Maximum number of property names in all shapes of one value. */
 const NAMES_MAX = 512
 
 /** An object with more properties, all of one type, is taken for a dictionary. A row has columns of several types. */

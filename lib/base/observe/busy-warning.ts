@@ -1,9 +1,9 @@
 /**
- * Warns the operator if the event loop of this process runs late again and again. Other members then wait for the
- * keys of this one, and nothing in their own logs says why.
+ * Warns the operator if the event loop of this process is repeatedly delayed. Other members then wait for this one's
+ * keys, and nothing in their own logs shows why.
  *
- * The CPU time tells who is to blame. An event loop that is blocked by its own code computes for as long as it is
- * late. A process that has computed for less than half of that was waiting: nearly always for a CPU that others had.
+ * CPU time distinguishes the two causes. An event loop that is blocked by its own code uses the CPU for as long as it
+ * is late. A process that has used less than half of that was waiting, nearly always for a CPU that others were using.
  */
 import type { Logger } from '../ports/runtime.ts'
 
@@ -22,14 +22,14 @@ export class BusyWarning {
   #windowFromMs = 0
   /** The late ticks in this window, and the sums of their delays and of the CPU time. */
   #late = { ticks: 0, ms: 0, cpuMs: 0 }
-  /** Each message is said once. */
-  readonly #said = new Set<string>()
+  /** Each message is logged only once. */
+  readonly #logged = new Set<string>()
 
   constructor(log: Logger) {
     this.#log = log
   }
 
-  /** A tick of membership ran, and was late by this time. `cpuMs` is what the process has used since the last one. */
+  /** Records a membership tick that ran `lateMs` late. `cpuMs` is the CPU time used since the previous one. */
   ticked(lateMs: number, cpuMs: number, nowMs: number): void {
     if (nowMs - this.#windowFromMs >= WINDOW_MS) {
       this.#windowFromMs = nowMs
@@ -40,17 +40,19 @@ export class BusyWarning {
     this.#late.ms += lateMs
     this.#late.cpuMs += cpuMs
     if (this.#late.ticks < LATE_TICKS_MAX) return
-    this.#say(this.#late.cpuMs < this.#late.ms / 2 ? STARVED : BLOCKED)
+    this.#warnOnce(this.#late.cpuMs < this.#late.ms / 2 ? STARVED : BLOCKED)
   }
 
-  /** A few long waits have begun a grace (membership.md M4). The operator must know why a lost machine is found late. */
+  /**
+   * Called while this member is starved (membership.md M4). The warning explains why lost machines are detected late.
+   */
   starved(): void {
-    this.#say(STARVED)
+    this.#warnOnce(STARVED)
   }
 
-  #say(message: string): void {
-    if (this.#said.has(message)) return
-    this.#said.add(message)
+  #warnOnce(message: string): void {
+    if (this.#logged.has(message)) return
+    this.#logged.add(message)
     this.#log.warn({ code: 'CACHEMESH_BUSY' }, message)
   }
 }

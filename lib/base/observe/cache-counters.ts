@@ -89,14 +89,17 @@ export class CacheCounters {
     this.noteLoadTime(tookMs)
   }
 
-  /** A load has taken so long, here or in another member. */
+  /** Records the duration of a load, in this member or another one. */
   noteLoadTime(ms: number): void {
     this.#creditHits()
     const averageMs = this.#averageLoadMs ?? ms
     this.#averageLoadMs = averageMs + (ms - averageMs) * LATEST_LOAD_WEIGHT
   }
 
-  /** Hits are priced later, at the load time that held meanwhile. So a read does no work, and the total never falls. */
+  /**
+   * Adds the hits since the last call to the saved time, at the average load time of that period. This keeps the work
+   * off the read path, and the total never decreases.
+   */
   #creditHits(): void {
     if (this.#averageLoadMs === undefined) return
     const { near, local, primary, backup, stale } = this.reads

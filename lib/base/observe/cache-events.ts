@@ -23,7 +23,7 @@ export interface CacheEventMap {
 
 export const KEY_EVENTS = ['load', 'invalidate', 'evict', 'hot', 'loadError'] as const satisfies (keyof CacheEventMap)[]
 
-/** A little more than one `expire` of the store may drop. */
+/** Maximum number of undelivered events: slightly more than the records that one `expire` of the store can drop. */
 export const PENDING_EVENTS_MAX = 10_000
 
 interface Listener<What = never> {
@@ -61,7 +61,11 @@ export class CacheEventBus {
       this.#deps.stats.cacheEventsDroppedTotal++
       return
     }
-    this.#pending.push(() => tellEach(listeners, ({ wants, tell }) => wants(namespace) && tell(what as never)))
+    this.#pending.push(() =>
+      tellEach(listeners, ({ wants, tell }) => {
+        if (wants(namespace)) tell(what as never)
+      })
+    )
     if (this.#pending.length === 1) this.#deps.clock.defer(() => this.#deliverPending())
   }
 

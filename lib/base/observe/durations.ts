@@ -23,7 +23,7 @@ export class Histogram {
   readonly #buckets = new Array<number>(BUCKETS_MS.length + 1).fill(0)
   #sumMs = 0
 
-  /** With a `weight`, the duration counts for so many others that were not measured. */
+  /** With sampling, `weight` is the number of calls that this measurement stands for. */
   add(ms: number, weight = 1): void {
     let bucket = 0
     while (bucket < BUCKETS_MS.length && ms > (BUCKETS_MS[bucket] as number)) bucket++
@@ -38,7 +38,8 @@ export class Histogram {
 
 function durationsOf(buckets: readonly number[], sumMs: number): Durations {
   const count = buckets.reduce((sum, one) => sum + one, 0)
-  const [p50Ms = 0, p99Ms = 0] = [quantileMs(buckets, 0.5), quantileMs(buckets, 0.99)]
+  const p50Ms = quantileMs(buckets, 0.5) ?? 0
+  const p99Ms = quantileMs(buckets, 0.99) ?? 0
   return { count, sumMs, p50Ms, p99Ms, buckets }
 }
 
@@ -60,7 +61,7 @@ export function quantileMs(buckets: readonly number[], share: number): number | 
   if (left <= 0) return undefined
   for (const [i, count] of buckets.entries()) {
     const fromMs = BUCKETS_MS[i - 1] ?? 0
-    // Nobody knows how long the slowest took.
+    // The last bucket has no upper limit, so its lower limit is used.
     const toMs = BUCKETS_MS[i] ?? fromMs
     if (left <= count) return fromMs + ((toMs - fromMs) * left) / count
     left -= count

@@ -19,13 +19,13 @@ export class Emitter<Map extends object> {
 
   on<E extends keyof Map>(event: E, listener: (event: Map[E]) => void): () => void {
     const listeners = this.#listeners.get(event) ?? new Set()
-    // A new function each time makes the same listener, given twice, two listeners.
+    // Each call creates a new wrapper, so a listener that is added twice is called twice.
     const call = guarded(this.#log, `the event '${String(event)}'`, listener)
     this.#listeners.set(event, listeners.add(call))
     return () => listeners.delete(call)
   }
 
-  /** An event that nobody listens to need not be made. */
+  /** Lets callers skip building an event that has no listeners. */
   hasSubscribers(event: keyof Map): boolean {
     return (this.#listeners.get(event)?.size ?? 0) > 0
   }
@@ -36,7 +36,7 @@ export class Emitter<Map extends object> {
   }
 }
 
-/** A listener that is added meanwhile waits for the next event. Otherwise one that adds itself again would run for ever. */
+/** A listener that is added during the call gets only later events. Otherwise one that re-adds itself would loop. */
 export function tellEach<Listener>(listeners: ReadonlySet<Listener>, tell: (listener: Listener) => void): void {
   for (const listener of [...listeners]) if (listeners.has(listener)) tell(listener)
 }

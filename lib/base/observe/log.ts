@@ -1,12 +1,12 @@
 /**
- * Logs complaints that may come in masses, at a limited rate: about other members, their messages, and the origin.
- * Complaints with the same peer, type and kind of error are logged once a minute. A line may ask for a longer time. So a
- * peer that sends nonsense all day does not fill the disk, and does not hide other lines. Withheld lines are counted.
+ * Rate-limited logging for warnings that can occur in floods: about other members, their messages, and the origin.
  *
- * A peer may change its id, and an unauthenticated one its address. So the number of lines is limited for each type
- * too, across all peers. No type can use up the lines of another one: an unauthenticated peer that connects from a
- * thousand addresses does not hide that the database is down. Gossip does not name its sender, so all gossip counts as
- * one peer.
+ * Lines with the same peer, type and kind of error are logged once a minute, unless a line sets a longer interval. A
+ * peer that sends garbage all day thus neither fills the disk nor hides other lines. Suppressed lines are counted.
+ *
+ * A peer can change its id, and an unauthenticated one its address, so there is also a limit for each type across all
+ * peers. Each type has its own budget: an unauthenticated peer that connects from a thousand addresses cannot hide that
+ * the database is down. Gossip does not name its sender, so all gossip counts as one peer.
  */
 
 import type { Clock, Logger } from '../ports/runtime.ts'
@@ -26,7 +26,7 @@ export interface LogLine {
   /** The type of the message, or the work that fails. */
   readonly type: string
   readonly code?: string
-  /** The time until the same complaint is logged again. */
+  /** How long repeats of this line are suppressed. */
   readonly quietMs?: number
 }
 
@@ -34,7 +34,7 @@ type ThrottledLogDeps = { readonly clock: Clock; readonly log: Logger; readonly 
 
 export class ThrottledLog {
   readonly #deps: ThrottledLogDeps
-  /** The complaints that were logged, and the time until which each is withheld. */
+  /** The lines that were logged, and the time until which repeats of each are suppressed. */
   readonly #logged = new Map<string, { readonly type: string; readonly quietUntilMs: number }>()
 
   constructor(deps: ThrottledLogDeps) {

@@ -1,12 +1,11 @@
 /**
- * Sources of addresses at which other members may listen. An address is only worth a try: the handshake proves who is
- * there.
+ * Sources of addresses at which other members may listen. An address is only a hint: the handshake proves who is there.
  */
 import type { Address, PeerId } from './transport.ts'
 
 /**
- * A source may be asked at any time, also before `announce`. Its answer may contain this member itself. If it throws,
- * or takes more than 2 s, that is reported and the source is asked again later.
+ * A source may be queried at any time, even before `announce`. Its result may include this member itself. If it throws,
+ * or takes more than 2 s, that is reported and the query is retried later.
  */
 export interface DiscoverySource {
   readonly name: string
@@ -14,14 +13,14 @@ export interface DiscoverySource {
   readonly addresses?: readonly Address[]
   /** How another thread can make the same source (`thread: true`). Only for sources of this package. */
   readonly remake?: Remake
-  /** `warn` tells the operator what is wrong with the members that were found. */
+  /** `warn` reports a problem with the discovered members to the operator. */
   find(o: {
     signal: AbortSignal
     warn?: (code: string, message: string) => void
   }): readonly Address[] | Promise<readonly Address[]>
   /**
-   * Tells others of this member, if the source can do that. It is called once this member listens. A member that only
-   * dials gives no addresses. The returned function is called when the member leaves. If it throws, it is called again.
+   * Registers this member, if the source supports that. It is called once this member listens. A member that only dials
+   * passes no addresses. The returned function is called when the member leaves, and is retried if it throws.
    */
   announce?(self: { mesh: string; id: PeerId; addresses: readonly Address[] }): Promise<() => Promise<void>>
   /**

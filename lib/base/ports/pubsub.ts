@@ -1,6 +1,4 @@
-/**
- * Gossip between members: a hint, never a promise. It makes things faster, and nothing may depend on it to be correct.
- */
+/** Best-effort gossip between members. It speeds things up, but correctness must never depend on it. */
 import type { Cancel } from './runtime.ts'
 
 /**
@@ -19,5 +17,5 @@ export interface PubSub {
 /** The largest message that may be published, in bytes. A larger one is dropped. */
 export const GOSSIP_BYTES_MAX = 256 * 1024
 
-/** The gossip of a member that is alone by choice. */
+/** The gossip of a standalone member. */
 export const noPubSub: PubSub = { publish: () => {}, subscribe: () => () => {} }

@@ -1,8 +1,8 @@
-/** Questions by name, and how another thread of this process answers them. */
+/** The request handlers of another thread of this process, by name. */
 export type Answers = { readonly [question: string]: (options: never) => Promise<unknown> }
 
 export interface Thread<A extends Answers> {
-  /** Rejects if the thread exits before it has answered. Options and results are plain values. */
+  /** Sends a request. Rejects if the thread exits before it has replied. Options and results are plain values. */
   ask<Name extends keyof A>(name: Name, options: Parameters<A[Name]>[0]): ReturnType<A[Name]>
   /** Resolves with the reason when the thread has exited. */
   readonly ended: Promise<Error>

@@ -36,7 +36,7 @@ export type Within = <T>(work: () => T) => T
 
 export interface TraceChannel {
   readonly hasSubscribers: boolean
-  /** Tells `start`, runs `work`, and tells the end. `work` may complete the context. */
+  /** Publishes `start`, runs `work`, and publishes the end. `work` may add fields to the context. */
   trace<T>(context: TraceContext, work: (within: Within) => Promise<T>): Promise<T>
 }
 

@@ -38,7 +38,7 @@
  *      place of the relayed one.
  *    - A relay uses its direct links only. So no relay needs another one.
  *
- * Not promised: that a dead peer is noticed. A cut cable makes no sound, so the failure detector pings.
+ * Not promised: that a dead peer is noticed. A cut cable causes no event, so the failure detector pings.
  */
 export interface Transport {
   readonly self: PeerId
@@ -78,30 +78,30 @@ export type Lane = 'data' | 'bulk'
 /** The largest frame that may be sent, in bytes. */
 export const FRAME_BYTES_MAX = 16 * 1024 * 1024
 
-/** Each end of a new link waits at most this long for the next answer of the other one (membership.md M11). */
+/** The timeout for each step of a dial, at both ends (membership.md M11). */
 export const DIAL_STEP_MS_MAX = 3_000
 
 /**
- * `connect` gives this reason if the two sides do not share a secret and a mesh. Neither can tell which of the two it
- * is.
+ * The reason with which `connect` fails if the two sides differ in their secret or their mesh name. The handshake
+ * cannot distinguish the two cases.
  */
 export const AUTH_FAILED = 'it has another secret, or none, or its mesh has another name'
 
-/** `connect` got no answer in time. A member may be there all the same: a slow process, or one behind a broken path. */
+/** `connect` timed out. There may still be a member at the address: a slow one, or one behind a broken path. */
 export class ConnectTimeout extends Error {
   constructor(reason = 'no answer in time') {
     super(reason)
   }
 }
 
-/** `connect` was refused by the host: it is there, and no process listens at the address. */
+/** The host refused the connection: it is up, but no process listens at the address. */
 export class ConnectionRefused extends Error {
   constructor(options?: ErrorOptions) {
     super('nobody listens there', options)
   }
 }
 
-/** The transport of a member that is alone by choice: it has an id and no links. */
+/** The transport of a standalone member: it has an id and no links. */
 export function noTransport(self: PeerId): Transport {
   return {
     self,
