@@ -35,7 +35,7 @@ export { dns, local }
 
 const MAKERS = { dns, local, seeds } as Record<string, (...args: readonly unknown[]) => DiscoverySource>
 
-/** Another source with the same arguments. */
+/** Creates a new discovery source from the arguments of an existing one. */
 export function madeAgain({ maker, args }: Remake): DiscoverySource {
   return (MAKERS[maker] as (typeof MAKERS)[string])(...args)
 }
@@ -161,7 +161,7 @@ function begin(settings: MeshSettings): Promise<LocalMember> {
   const entry: RunningMesh = { settings, started: start(settings) }
   registry().set(settings.name, entry)
   const forget = (): boolean => registry().delete(settings.name)
-  // The caller gets the error of a start. Here only the name becomes free again.
+  // The caller receives the error of a failed start. This handler only frees the name.
   entry.started.then(member => member.closed.on(forget), forget)
   return entry.started
 }
@@ -184,8 +184,9 @@ async function start(given: MeshSettings): Promise<LocalMember> {
 }
 
 /**
- * Any step of a start may need one, also the loading of code. Only the message tells it each time: the code of an error
- * does not leave a thread, and `networkInterfaces` knows only the number.
+ * True if the process has run out of file descriptors, which can happen at any step of a start, even while loading
+ * code. Only the message shows that reliably: an error's `code` is lost between threads, and `networkInterfaces`
+ * reports only the error number.
  */
 function lacksDescriptors(error: unknown): boolean {
   return (
@@ -219,7 +220,7 @@ async function startWithThread(settings: MeshSettings): Promise<LocalMember> {
     // The thread gets the first port, because it answers while the application blocks.
     const listen = besideFirstPort(settings.listen as string)
     const announce = settings.announce && announcedHosts('', settings.announce).map(({ host }) => host)
-    // A member that cannot read the secret of its user makes one up. The thread must have the same.
+    // A member that cannot read its user's secret generates one. The thread must use the same secret.
     const secrets = await secretsOf(settings, logOf(settings))
     const own = { ...settings, secrets, weight: 0, listen, announce }
     member = new ThreadedMember(await portsOf(own), own, FEATURES, thread)
@@ -234,7 +235,9 @@ async function startWithThread(settings: MeshSettings): Promise<LocalMember> {
   }
 }
 
-/** Where the thread reaches the member of its application. An announced host may pass on only the port of the thread. */
+/**
+ * The address at which the thread dials the application's member. An announced host may forward only the thread's port.
+ */
 function directAddress(listen: string, member: LocalMember): string {
   const { host } = parseListen(listen)
   const { port } = parseAddress(member.modules.membership.self.addresses[0] as string)

@@ -1,5 +1,5 @@
-/** The program of the thread that has the keys of a process (`thread: true`). Its member is one like any other. */
-// It is loaded now, while the member of the application joins.
+/** The entry point of the data thread (`thread: true`). It runs an ordinary member, which stores the process's keys. */
+// The transport is loaded eagerly, in parallel with the join of the application's member.
 import './adapters/libp2p/transport.ts'
 import { answer, tell, tellEvery } from './adapters/data-thread.ts'
 import { noLog } from './base/ports/runtime.ts'
@@ -16,10 +16,11 @@ answer({
   make: async ({ settings, sources, regions, application, named, mailbox }) => {
     const remade = sources.map(madeAgain)
     const ofRegions = new Map(regions.map(([region, its]) => [region, its.map(madeAgain)]))
-    // Two processes that start together look for each other before their threads listen. Both would begin alone.
+    // Two processes that start together run discovery before their threads listen. Without the addresses in `named`,
+    // both threads would start alone.
     const find = () => (member.state === 'joining' ? [...application, ...named] : application)
     const ofApplication = { name: 'application', find }
-    const log = { ...noLog, warn: tellLine('warn'), error: tellLine('error') }
+    const log = { ...noLog, warn: forwardLog('warn'), error: forwardLog('error') }
     member = await makeMember({ ...settings, sources: [ofApplication, ...remade], regions: ofRegions, log })
     new MailboxWriter(member.modules, mailbox, () => tell({ hasMail: true } satisfies ThreadMessage))
     return member.id
@@ -38,8 +39,8 @@ function report(): ThreadMessage {
   return { health: member.health(), held: replicator.held(), storeBytes: store.bytes }
 }
 
-/** Only these fields can go to another thread in any case. */
-function tellLine(
+/** Forwards a log line to the application's thread, with only those fields that can always be cloned. */
+function forwardLog(
   level: 'warn' | 'error'
 ): (fields: { code?: string; err?: NodeJS.ErrnoException }, message: string) => void {
   return ({ err, code = err?.code ?? 'CACHEMESH_WARNING' }, message) =>

@@ -1,9 +1,10 @@
 /**
- * The disk of a simulated machine. Frames survive the exit of their process. A loss of power takes some or all frames since
- * the last sync, from the end. The disk may be small or slow. It fails if the files before are still open, because Node
- * terminates a process that forgets to close a file.
+ * The disk of a simulated machine. Frames survive the exit of their process. A power loss drops some or all frames
+ * since the last sync, from the end. The disk can be made small or slow. It fails if earlier files are still open,
+ * because Node terminates a process that forgets to close a file.
  *
- * The processes of a machine share its disk. Each has a folder, and takes the latest one that an exited process has left.
+ * The processes of a machine share its disk. Each has a folder, and takes over the latest one left by an exited
+ * process.
  */
 import { type Disk, FilesTaken } from '../base/ports/disk.ts'
 import type { Random } from '../base/ports/runtime.ts'
@@ -29,7 +30,7 @@ const SYNC_MS_MAX = 20
 export class SimDisk {
   /** The capacity for all files. */
   bytesMax = Number.POSITIVE_INFINITY
-  /** Each call takes so much longer. */
+  /** The latency that is added to each call. */
   delayMs = 0
   #folders = new Set<Folder>()
   #processCount = 0
@@ -53,12 +54,12 @@ export class SimDisk {
     }
   }
 
-  /** Somebody removes all files, also those of running processes. */
+  /** Simulates an operator who removes all files, including those of running processes. */
   removeFiles(): void {
     for (const folder of this.#folders) folder.files = []
   }
 
-  /** Somebody copies the files of another machine to this one. */
+  /** Simulates an operator who copies the files of another machine to this one. */
   copyFrom(other: SimDisk): void {
     this.#folders = new Set([...other.#folders].map(folder => structuredClone({ ...folder, owner: undefined })))
   }

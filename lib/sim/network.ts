@@ -35,16 +35,16 @@ import {
 import type { Process, World } from './world.ts'
 
 const RETRANSMIT_MS = 200
-/** TCP repeats the first packet of a connection after this time, and then after twice as long each time. */
+/** TCP retransmits the first packet of a connection after this time, with exponential backoff. */
 const CONNECT_AGAIN_MS = 1_000
 /** Without a fault, a frame arrives sooner than this. */
 const LATE_MS = 50
 const RELAY_LOST = 'the relay is gone'
 const NOT_RUNNING = 'this transport does not run'
 const IN_FLIGHT_BYTES_MAX = 8 * 1024 * 1024
-/** Real lanes share a socket. So many bytes of a full bulk lane, or of gossip, stand before a small frame. */
+/** Real lanes share a socket, so a small frame queues behind this many bytes of a full bulk or gossip lane. */
 const WINDOW_BYTES = 512 * 1024
-/** The bytes of a slow frame arrive in pieces, one in this time. */
+/** A slow frame arrives in pieces, at this interval. */
 const PIECE_MS = 100
 
 /** The latency, losses and bandwidth of the simulated network. */
@@ -311,7 +311,10 @@ export class Network {
   #transmit(from: SimTransport, link: Link, lane: Lane, parcel: Parcel, extraMs = 0): void {
     const to = link.otherEnd(from)
     const { lanes, heldBack } = link.end(from)
-    if (this.#isCutVia(link.relay, from, to)) return void heldBack.push({ lane, parcel })
+    if (this.#isCutVia(link.relay, from, to)) {
+      heldBack.push({ lane, parcel })
+      return
+    }
     const state = lanes[lane]
     const msPerByte = 1_000 / this.faults.bytesPerSecond
     const isFull = Math.max(lanes.bulk.inFlightBytes, lanes.gossip.inFlightBytes) > WINDOW_BYTES
@@ -386,8 +389,10 @@ export class Network {
     const from = this.#transports.get(sender)
     const link = from?.linkTo(peer)
     const to = from?.directPeer(peer)
-    if (from === undefined || link === undefined || to === undefined)
-      return void this.world.after(delayMs, process, arrive)
+    if (from === undefined || link === undefined || to === undefined) {
+      this.world.after(delayMs, process, arrive)
+      return
+    }
     const state = link.end(from).lanes.gossip
     state.inFlightBytes += bytes
     state.lastArrivalMs = Math.max(state.lastArrivalMs, this.world.nowMs) + (bytes * 1_000) / this.faults.bytesPerSecond
@@ -398,7 +403,7 @@ export class Network {
   }
 }
 
-/** An id without the number that a restart has added. A cut holds for the next process too. */
+/** The id without the suffix that a restart adds, so that a cut also applies to the next process. */
 export function memberNameOf(id: PeerId): string {
   const dot = id.indexOf('.')
   return dot < 0 ? id : id.slice(0, dot)
@@ -412,7 +417,7 @@ export class SimTransport implements Transport {
   readonly #address: Address | undefined
   readonly #realms: readonly string[]
   readonly #links = new Map<PeerId, Link>()
-  /** Calls with the address of a running dial join it, unless they ask for a new one. */
+  /** The dials in flight. Another `connect` to the same address joins the dial, unless it passes `anew`. */
   readonly #runningDials = new Map<Address, Promise<PeerId>>()
   #events: LinkEvents | undefined
 

@@ -1,25 +1,25 @@
 /**
- * Lets the members of a calm mesh sleep, so that a test passes an hour in milliseconds.
+ * Fast-forwards an idle mesh, so that a test can simulate an hour in milliseconds.
  *
- * Without callers, members only ping, gossip and compare their copies. Nobody can notice that, and it is nearly all work
- * of a long run. So the whole mesh sleeps while nothing else happens:
+ * Without callers, members only ping, gossip and compare their replicas. That has no observable effect, but is nearly
+ * all the work of a long run. The whole mesh therefore sleeps while nothing else happens:
  *
- *   awake ── no counter has moved for 35 s ──▶ asleep ── 12 s before the end, or a value expires ──▶ awake
+ *   awake ── no counter has changed for 35 s ──▶ asleep ── 12 s before the end, or a value expires ──▶ awake
  *
- * All members sleep at once, like suspended machines. Their monotonic clocks and timers pause, so no member takes
- * another one for silent. The mesh clock goes on, so values expire at their time.
+ * All members sleep at once, like suspended machines. Their monotonic clocks and timers stop, so no member considers
+ * another one silent. The mesh clock keeps running, so values expire on time.
  */
 import type { LocalMember } from '../member/local-member.ts'
 import type { World } from './world.ts'
 
 const LOOK_EVERY_MS = 2_000
-/** Longer than any round of upkeep. Replicas are compared every 30 s. */
+/** The idle time before a sleep. It exceeds the period of all background work: replicas are compared every 30 s. */
 const CALM_MS = 35_000
-/** Members wake up this long before anybody acts. For 10 s after a sleep, they take it for a stall of their own. */
+/** Members wake this long before the next outside event, because for 10 s they treat the sleep as a recent stall. */
 const WAKE_MS = 12_000
-/** Upkeep sets no timer of this length, so somebody waits for it. */
+/** Background work sets no timer this long, so such a timer means that a caller is waiting. */
 const WAIT_MS = 7_000
-/** The counters that move in a calm mesh too. */
+/** The counters that change even in an idle mesh. */
 const UPKEEP: ReadonlySet<string> = new Set([
   'framesSentTotal',
   'framesReceivedTotal',
@@ -39,7 +39,7 @@ export async function passTime(
   let calmAtMs = world.nowMs + CALM_MS
   let history = ''
   while (Math.max(calmAtMs, world.nowMs + LOOK_EVERY_MS) < wakeMs) {
-    // A fault ends only by an act of the test.
+    // Only the test can end a fault, so there is nothing to check before its next event.
     const nextLookMs = live() === undefined ? Math.min(wakeMs, world.nextOutsideMs) : 0
     await world.run(Math.max(LOOK_EVERY_MS, nextLookMs - world.nowMs))
     const members = live()
@@ -51,7 +51,7 @@ export async function passTime(
   await world.run(endMs - world.nowMs)
 }
 
-/** A string that changes with all that happens in the mesh, except upkeep. */
+/** A fingerprint that changes with any activity in the mesh other than background work. */
 function historyOf(world: World, members: readonly LocalMember[]): string {
   const counters = members.map(({ id, modules }) => {
     const moved = Object.entries(modules.stats).filter(([name]) => !UPKEEP.has(name))

@@ -50,7 +50,7 @@ export class Process {
   wallSkewMs: number
   /** Both clocks of the machine have been paused since then. */
   clocksStoppedAtMs: number | undefined
-  /** Both clocks were paused for this long before. */
+  /** The total duration of earlier pauses of both clocks. */
   clocksStoodMs = 0
 
   constructor(name: string, wallSkewMs: number) {
@@ -65,7 +65,7 @@ export class World {
   readonly #lastNotes: string[] = []
   #traceLow = 0
   #traceHigh = 0
-  /** The time without the sleep of the processes. All events are ordered by it. */
+  /** The virtual time, excluding periods in which the processes slept. Events are ordered by it. */
   #awakeMs = START_MS
   #sleptMs = 0
   steps = 0
