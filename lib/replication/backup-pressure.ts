@@ -1,27 +1,30 @@
 /**
- * Lets a primary make room for a full backup (replication.md P7).
+ * Makes a primary evict values on behalf of a backup that is nearly full (replication.md P7).
  *
- * A member evicts only its own values. If a backup is full before its primaries are, their copies push these values out.
- * In the end it must give up whole partitions, with the copies of all caches. This happens easily: three processes on two
- * hosts, or two processes of which one holds a few more bytes.
+ * A member evicts only its own values, never single copies. If a backup fills up before its primaries do, their copies
+ * displace its own values, and in the end it has to drop whole partitions, with the copies of all caches. That happens
+ * easily: with three processes on two hosts, or with two of which one holds a few more bytes.
  *
- *   a batch ─▶ the backup answers that it is nearly full of copies ─▶ the primary evicts more than it has sent
+ *   a batch ─▶ the backup replies that it is nearly full of copies ─▶ the primary evicts more than it has sent
  */
 import type { PeerId } from '../base/ports/transport.ts'
 import type { Context } from '../cluster/topology/context.ts'
 import type { Store } from '../store/store.ts'
 
-/** A backup is full if further copies may take less than this part of its memory. */
+/** A backup reports that it is full if less than this share of its memory is left for further copies. */
 const FREE_SHARE_MIN = 1 / 32
-/** While a member restarts, its neighbour is full only for some seconds. That must not cost the values of others. */
+/**
+ * Grace period after a new table. While a member restarts, its neighbour is full for only a few seconds, which must not
+ * cause evictions at other members.
+ */
 const SETTLED_MS = 30_000
-/** A primary helps only if it can still use this part of its memory. A backup that is far too small must not empty it. */
+/** A primary evicts only if it can still use this share of its memory, so that an undersized backup cannot empty it. */
 const KEPT_SHARE_MIN = 0.45
-/** A primary evicts nothing if it uses less than this part of its share of the backup. */
+/** A primary evicts nothing while it uses less than this fraction of its fair share of the backup's memory. */
 const FAIR_FILL = 0.8
-/** Other backups have some of the evicted values. So the primary evicts so many times more than it has sent. */
+/** Some evicted values have their copies at other backups, so the primary evicts this multiple of the batch on top. */
 const EXTRA_FACTOR = 3
-/** This keeps the turn short. */
+/** Caps the extra eviction per batch, to keep the turn short. */
 const EXTRA_BYTES_MAX = 256 * 1024
 
 export interface BackupPressureDeps extends Pick<Context, 'self' | 'clock' | 'topology' | 'versions'> {
@@ -43,14 +46,20 @@ export class BackupPressure {
     return backupCapacity < bytesMax * FREE_SHARE_MIN ? bytesMax : 0
   }
 
-  /** A newcomer soon after a new table may be the restarted member. Later ones do not count, because of crash loops. */
+  /**
+   * Starts the grace period. A newcomer that arrives soon after a new table may be the restarted member, and extends
+   * it. Later newcomers do not, or a crash loop would extend it forever.
+   */
   tableChanged(isOnlyUnplaced: boolean): void {
     const nowMs = this.#deps.clock.monotonic()
     if (!isOnlyUnplaced) this.#placedAtMs = nowMs
     if (nowMs < this.#placedAtMs + SETTLED_MS) this.#settledAtMs = nowMs + SETTLED_MS
   }
 
-  /** A full backup has got a batch. The caches make room by the same rule as in a full member, with their sizes there. */
+  /**
+   * Evicts after a full backup has received a batch. The cache is chosen as in a full member, but by the estimated
+   * sizes of the caches at the backup.
+   */
   makeRoom(backup: PeerId, memoryBytes: number, sentBytes: number): void {
     const { store, clock, self } = this.#deps
     if (clock.monotonic() < this.#settledAtMs) return
@@ -63,8 +72,8 @@ export class BackupPressure {
   }
 
   /**
-   * For each cache with backups, the bytes that a member needs for one byte of this primary's own values. This assumes that
-   * all partitions are as large as those here.
+   * For each cache with backups, the bytes that a member needs per byte of this primary's own values. This assumes that
+   * all partitions are as large as the local ones.
    */
   #factorsOf(member: PeerId): Map<string, number> {
     const { store, topology, versions, self } = this.#deps

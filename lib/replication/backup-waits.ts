@@ -1,15 +1,15 @@
 /**
- * The part of a primary in `waitForBackups`: it waits until its followers have all that was written here.
+ * The primary's side of `waitForBackups`: it replies once its followers have everything that was written here.
  *
- * An application may call it after each write, and a look at all partitions takes a millisecond. So the calls of one turn
- * share a backlog, and look at all again only when the partition that they wait for is copied.
+ * An application may call it after every write, and a scan of all partitions takes a millisecond. The calls of one turn
+ * therefore share a watermark, which scans again only when the partition that blocked it has been replicated.
  */
 import { waitUntil } from '../base/async.ts'
 import type { Context } from '../cluster/topology/context.ts'
 import type { Store } from '../store/store.ts'
 import type { Partition } from './state/partition.ts'
 
-/** A member waits no longer than this for the `waitForBackups` of another one. */
+/** The longest that a member waits on behalf of another member's `waitForBackups`. */
 export const WAIT_MS_MAX = 60 * 60_000
 
 export interface BackupWaitsDeps extends Pick<Context, 'clock' | 'meshClock' | 'server'> {
@@ -27,22 +27,22 @@ interface Reached {
   readonly wanted: number
 }
 
-export function answerBackupWaits(deps: BackupWaitsDeps): void {
+export function handleBackupWaits(deps: BackupWaitsDeps): void {
   const { clock, meshClock, server } = deps
-  /** By the number of backups that they wait for. */
-  const backlogsOfTurn = new Map<number, Promise<LogWatermark>>()
-  const backlogAtEndOfTurn = async (acks: number): Promise<LogWatermark> => {
+  /** The watermarks of this turn, by the number of acknowledgements that they need. */
+  const watermarksOfTurn = new Map<number, Promise<LogWatermark>>()
+  const watermarkAtEndOfTurn = async (acks: number): Promise<LogWatermark> => {
     await new Promise<void>(resolve => clock.defer(resolve))
-    backlogsOfTurn.delete(acks)
+    watermarksOfTurn.delete(acks)
     return new LogWatermark(deps, acks)
   }
   server.handle('waitForBackups', (_, { backupAcks, untilMs }, respond) => {
     const endMs = clock.monotonic() + Math.min(untilMs - meshClock.now(), WAIT_MS_MAX)
-    const shared = backlogsOfTurn.get(backupAcks) ?? backlogAtEndOfTurn(backupAcks)
-    backlogsOfTurn.set(backupAcks, shared)
-    void shared.then(async backlog => {
-      await waitUntil(clock, endMs, () => backlog.isCopied())
-      respond({ type: 'backupsConfirmed', ...backlog.reached() })
+    const shared = watermarksOfTurn.get(backupAcks) ?? watermarkAtEndOfTurn(backupAcks)
+    watermarksOfTurn.set(backupAcks, shared)
+    void shared.then(async watermark => {
+      await waitUntil(clock, endMs, () => watermark.isCopied())
+      respond({ type: 'backupsConfirmed', ...watermark.reached() })
     })
     return undefined
   })
@@ -52,7 +52,7 @@ export function answerBackupWaits(deps: BackupWaitsDeps): void {
 class LogWatermark {
   readonly #acks: number
   readonly #written: readonly Written[]
-  /** A partition that lacked copies at the last look. */
+  /** The partition that lacked copies at the last scan. */
   #late: Written | undefined
   /** The result, as soon as all partitions have their copies. */
   #copied: Reached | undefined
@@ -63,7 +63,7 @@ class LogWatermark {
     this.#written = numbers.map(number => ({ partition: partitionAt(number), position: store.lastPosition(number) }))
   }
 
-  /** All partitions must have their copies at once, because a backup may crash after it has confirmed some. */
+  /** All partitions must have their copies at the same time, because a backup may crash after acknowledging some. */
   isCopied(): boolean {
     if (this.#copied !== undefined) return true
     if (this.#late !== undefined && this.#lacksCopies(this.#late)) return false
@@ -88,7 +88,7 @@ class LogWatermark {
     return held < needed
   }
 
-  /** A partition that this member has lost counts too, until its new primary has the entries. */
+  /** A partition that has moved away still counts as lacking copies, until its new primary has the entries. */
   #copiesOf({ partition, position }: Written): { readonly held: number; readonly needed: number } {
     if (partition.role !== 'follower') return partition.progressTracker.copiesOf(position, this.#acks)
     return { held: partition.isUnacknowledged ? 0 : this.#acks, needed: this.#acks }

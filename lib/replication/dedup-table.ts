@@ -1,23 +1,24 @@
 /**
- * The deduplication table: the writes that were made, with their replies. So a write that is sent again is not made again
+ * The deduplication table: it keeps the ids and replies of applied writes, so that a retry is not applied again
  * (requests.md Q1).
  *
  *   known id ─▶ the same reply
- *   past its deadline, or older than the table ─▶ `writeExpired`
- *   otherwise ─▶ the write is made, and remembered
+ *   past its deadline, or already dropped from the table ─▶ `writeExpired`
+ *   otherwise ─▶ the write is applied, and recorded
  *
- * A caller repeats a write only until its deadline. With each write it also sends the lowest number that may still
- * come. The table drops all writes below it. So the table holds little more than the writes under way.
+ * A caller retries a write only until its deadline. Each write also carries the lowest sequence number that its caller
+ * may still send. All lower numbers are *closed*, and are dropped from the table, which therefore holds little more
+ * than the writes in flight.
  *
- * Nothing has to be kept for a fixed time, because a late write is refused by its deadline. The mesh clock never goes
- * back, so a refused write stays refused.
+ * No entry needs a fixed retention time, because a late write is refused by its deadline. The mesh clock never goes
+ * back, so a refused write stays refused. Closed numbers cover two more races:
  *
- *   1. Write 7 waits in a queue ─ its caller gives up ─ write 8 says that 7 is closed ─ 7 arrives: it is not made.
- *   2. Write 7 is on its way to B when the link is lost ─ it is sent to A instead, and made ─ the caller has its reply,
- *      so A drops it from the table ─ B becomes primary, and hears from A that 7 is closed ─ 7 reaches B, and is not made.
+ *   1. Write 7 is delayed in a queue, and its caller gives up. Write 8 closes 7. When 7 arrives, it is refused.
+ *   2. Write 7 is in flight to B when the link breaks. It is retried at A, and applied. The caller has its reply, so A
+ *      drops the id. B becomes primary, and learns from A that 7 is closed. When 7 reaches B, it is refused.
  *
- * A write is made and remembered within one turn, so no other message comes in between. The id of a write travels with its
- * record and never apart from it. So a member that has the value also knows the writes in it.
+ * A write is applied and recorded in one turn, so no other message can come in between. Its id is replicated with its
+ * record and never separately, so a member that has a value also knows the writes that it contains.
  */
 import { BlockMap } from '../base/block-map.ts'
 import { NO_BYTES } from '../base/bytes.ts'
@@ -27,7 +28,10 @@ import { LOGGED_WRITE_BYTES } from '../cluster/rpc/frame.ts'
 import type { ChangeResult, MessageOf, WriteId } from '../cluster/rpc/messages.ts'
 import { type LoggedWrite, WRITES_MAX } from '../cluster/rpc/partition-messages.ts'
 
-/** One slow write keeps all later replies of its caller. Beyond this limit, the oldest large replies lose their bytes. */
+/**
+ * Memory limit for large replies, since one slow write retains all later replies of its caller. Beyond it, the oldest
+ * ones lose their payload.
+ */
 const LARGE_REPLIES_BYTES_MAX = 32 * 1024 ** 2
 const LARGE_REPLY_BYTES = LARGE_REPLIES_BYTES_MAX / WRITES_MAX
 const SWEEP_EVERY_MS = 10_000
@@ -50,24 +54,24 @@ interface LogEntry {
   reply: ChangeResult
   readonly id: WriteId
   readonly record: WrittenRecord
-  /** Neither this entry nor an earlier one has a higher position. So a search for the latest writes stops early. */
+  /** The highest position of this entry and all earlier ones. It lets a search for the latest writes stop early. */
   readonly positionMax: number
-  /** The entries of a partition are a list. */
+  /** The entries of a partition form a doubly linked list. */
   earlier: LogEntry | undefined
   later: LogEntry | undefined
 }
 
 interface Caller {
-  /** Writes with a lower number are dropped from the table, and are never made again. */
+  /** Writes with a lower number are closed: they are dropped from the table, and never applied again. */
   openFrom: number
-  /** The latest deadline of a write. After it, the table needs to know nothing of this caller. */
+  /** The latest deadline of its writes. After that, the caller can be forgotten. */
   lastDeadlineMs: number
-  /** A follower that catches up gets the writes key by key, and not in their order. */
+  /** By sequence number. A follower that is catching up receives the writes key by key, and thus out of order. */
   readonly replies: BlockMap<LogEntry>
 }
 
 export class DedupTable {
-  /** By instance id. So the writes of a process do not count for the one that takes its place. */
+  /** By instance id, so that the ids of a restarted process do not collide with those of its predecessor. */
   readonly #callers = new Map<number, Caller>()
   /** The latest entry of each partition. */
   readonly #latest = new Array<LogEntry | undefined>(PARTITIONS).fill(undefined)
@@ -81,7 +85,7 @@ export class DedupTable {
     return this.#size
   }
 
-  /** The reply to a write that must not be made. Undefined if the write is new. */
+  /** The reply to a duplicate or expired write, which must not be applied. Undefined if the write is new. */
   replyTo({ instanceId, number, untilMs }: WriteId, nowMs: number): ChangeResult | undefined {
     const caller = this.#callers.get(instanceId)
     const entry = caller?.replies.get(number)
@@ -93,9 +97,9 @@ export class DedupTable {
   remember(id: WriteId, reply: ChangeResult, nowMs: number, record: WrittenRecord): void {
     const { instanceId, number, openFrom, untilMs } = id
     if (nowMs - this.#sweptMs >= SWEEP_EVERY_MS) this.#sweep(nowMs)
-    const caller = this.#writerOf(instanceId)
+    const caller = this.#callerOf(instanceId)
     this.#dropBelow(caller, openFrom)
-    if (this.#size >= WRITES_MAX) this.#dropOldest(this.#largestWriter())
+    if (this.#size >= WRITES_MAX) this.#dropOldest(this.#largestCaller())
     this.#drop(caller, number)
     const earlier = this.#latest[record.partition]
     const positionMax = Math.max(record.position, earlier?.positionMax ?? 0)
@@ -114,7 +118,7 @@ export class DedupTable {
     if (this.#largeBytes <= LARGE_REPLIES_BYTES_MAX) return
     for (const oldest of this.#large) {
       this.#dropLarge(oldest)
-      // A new loop over a `Set` passes its deleted entries again, so each loop makes room for many replies.
+      // Each new iteration of a `Set` has to skip its deleted entries again, so make room for many replies at once.
       if (this.#largeBytes <= LARGE_REPLIES_BYTES_MAX * 0.9) return
     }
   }
@@ -125,13 +129,15 @@ export class DedupTable {
     entry.reply = withoutBytes(entry.reply)
   }
 
-  /** The write with this reply did not last. It may be made again, unless that has happened already. */
+  /**
+   * Forgets a write that was lost, so that a retry is applied. Does nothing if a retry has already replaced this reply.
+   */
   forget({ instanceId, number }: WriteId, reply: ChangeResult): void {
     const caller = this.#callers.get(instanceId)
     if (caller?.replies.get(number)?.reply === reply) this.#drop(caller, number)
   }
 
-  /** Adds a write that another member has made. It is ignored if its caller can no longer repeat it. */
+  /** Records a write that another member has applied, unless its caller can no longer retry it. */
   rememberOther(
     { id, reply }: LoggedWrite,
     nowMs: number,
@@ -143,8 +149,8 @@ export class DedupTable {
   }
 
   /**
-   * The writes of this record behind a position, with their replies. They go wherever the record goes. If they are too
-   * many for a message, the latest ones count. The replies of commands beyond `bytesMax` lose their bytes.
+   * The writes of this record after a position, with their replies, to be sent along with the record. If they do not
+   * all fit into a message, the latest ones are kept. Replies of commands lose their payload beyond `bytesMax`.
    */
   writesOf(
     { partition, namespace, key, bytes: value }: SentRecord,
@@ -167,10 +173,10 @@ export class DedupTable {
     return found.reverse()
   }
 
-  /** The records behind this position were dropped, and their writes may be made again. */
+  /** Forgets the writes after this position. The log was truncated there, so their retries must be applied again. */
   cut(partition: number, position: number): void {
     for (let entry = this.#latest[partition]; entry !== undefined; entry = entry.earlier)
-      if (entry.record.position > position) this.#drop(this.#writerOf(entry.id.instanceId), entry.id.number)
+      if (entry.record.position > position) this.#drop(this.#callerOf(entry.id.instanceId), entry.id.number)
   }
 
   /** The lowest number that each caller may still send. All lower ones are closed. */
@@ -182,14 +188,14 @@ export class DedupTable {
     }))
   }
 
-  /** Another member has heard this of a caller. */
+  /** Closes the numbers of a caller that another member has reported as closed. */
   close({ instanceId, openFrom, untilMs }: OpenFrom): void {
-    const caller = this.#writerOf(instanceId)
+    const caller = this.#callerOf(instanceId)
     this.#dropBelow(caller, openFrom)
     caller.lastDeadlineMs = Math.max(caller.lastDeadlineMs, untilMs)
   }
 
-  #writerOf(instanceId: number): Caller {
+  #callerOf(instanceId: number): Caller {
     const known = this.#callers.get(instanceId)
     if (known !== undefined) return known
     const caller: Caller = { openFrom: 0, lastDeadlineMs: 0, replies: new BlockMap() }
@@ -224,14 +230,14 @@ export class DedupTable {
     entry.later = undefined
   }
 
-  #largestWriter(): Caller {
+  #largestCaller(): Caller {
     let largest: Caller | undefined
     for (const caller of this.#callers.values())
       if (caller.replies.size >= (largest?.replies.size ?? 0)) largest = caller
     return largest as Caller
   }
 
-  /** Drops writes after their deadlines. Callers that have fallen silent would leave them in the table. */
+  /** Drops the writes that are past their deadline. An idle or departed caller never closes its last writes. */
   #sweep(nowMs: number): void {
     this.#sweptMs = nowMs
     for (const [instanceId, caller] of this.#callers) {
@@ -249,21 +255,24 @@ function withoutBytes<R extends ChangeResult>(reply: R): R {
   return reply.type === 'applied' ? { ...reply, reply: NO_BYTES } : reply
 }
 
-/** The reply as this member keeps it. Its bytes are copied, because the transport may overwrite their frame. */
+/** Copies the payload of a received reply, because the transport may reuse the memory of its frame. */
 function ownReply(reply: LoggedWrite['reply']): LoggedWrite['reply'] {
   return reply.type === 'applied' ? { ...reply, reply: Buffer.from(reply.reply) } : reply
 }
 
 export type OpenFrom = MessageOf<'states'>['writers'][number]
 
-/** A value and its writes share a frame with replies and other records. A whole table fits beside 4 MB. */
+/**
+ * Limit for a value and its write ids, which share a frame with replies and other records. The ids of a full table fit
+ * next to a value of 4 MB.
+ */
 const ENTRY_BYTES_MAX = FRAME_BYTES_MAX * 0.75
-/** This many fit beside the largest value. */
+/** The number of write ids that fit even next to the largest value. */
 const WRITES_OF_RECORD_MIN = 4_096
-/** A command may return the old value, and its reply goes into one message with the record. */
+/** Limit for the replies that travel in one message with their record. A command may return the whole old value. */
 const REPLY_BYTES_MAX = 1024 ** 2
 
-/** True if a change has changed a key. Only then its reply is sent to other members, and it can wait for backups. */
+/** Whether a write changed its key. Only such a write is replicated with its reply, and can wait for backups. */
 export function hasChangedKey(
   reply: ChangeResult
 ): reply is MessageOf<'written' | 'removed' | 'compared' | 'added' | 'applied' | 'touched'> {

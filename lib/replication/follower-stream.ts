@@ -1,13 +1,13 @@
 /**
- * The changes on their way from this primary to one follower.
+ * Streams the changes of this primary to one follower (replication.md P4).
  *
- * Nothing waits in a queue. The stream only notes which partitions have changes for the follower. When it is free, it
- * reads them from the log, so several changes of one key are sent once. One batch is under way at a time.
+ * Changes are not queued. The stream only marks partitions as changed, and reads their entries from the log when it
+ * builds a batch, so several changes of one key are sent once. One batch is in flight at a time.
  *
- *   changed ─▶ noted ─▶ end of the turn ─▶ batch ─▶ reply ─▶ next batch
- *                  └─ nobody waits for backups: gathered for up to 2 ms after the last batch
+ *   changed ─▶ marked ─▶ end of the turn ─▶ batch ─▶ reply ─▶ next batch
+ *                  └─ no write waits for backups: delayed until 2 ms after the previous batch
  *
- * Partitions that lag behind take turns with new changes, and are not copied faster than `transferRate`.
+ * Bulk copies of partitions in which the follower lags alternate with new changes, and are throttled to `transferRate`.
  */
 import { CopyArena } from '../base/memory.ts'
 import type { Cancel } from '../base/ports/runtime.ts'
@@ -23,30 +23,34 @@ import type { SentTombstones, TombstonesToSend } from './sent-tombstones.ts'
 import { bytesOfEntry, bytesOfPart, isRelease, type Part, type Receipt } from './state/entries.ts'
 import type { Partition } from './state/partition.ts'
 
-/** A batch takes some milliseconds on each side, and reads wait for that long. */
+/** A batch of this size takes a few milliseconds on each side, during which reads are blocked. */
 export const BATCH_BYTES_MAX = 256 * 1024
-/** A busy follower takes a turn for each batch. With small ones, it would never catch up. */
+/**
+ * The limit while the follower is late. A busy follower handles one batch per turn, and needs large ones to catch up.
+ */
 const LATE_BATCH_BYTES_MAX = 1024 ** 2
-/** A batch costs each side as much as ten changes in it. So changes for which no caller waits are gathered this long. */
-const GATHER_MS = 2
-/** So many changed partitions are worth a batch at once. */
-const GATHERED_MAX = 40
+/** Batching delay for changes that no caller waits for. The fixed cost of a batch equals that of ten changes. */
+const LINGER_MS = 2
+/** With this many changed partitions, a batch is sent without the delay. */
+const LINGER_PARTITIONS_MAX = 40
 export const BATCH_PARTS_MAX = 512
-/** A follower takes about as long to drop a record as to take in so many bytes. */
+/** The cost of dropping a record at the follower, as the number of bytes that it could apply in that time. */
 const DROPPED_RECORD_BYTES = 64
 const RETRY_MS = 50
-/** With a healthy follower, a change waits much less for its batch, and a batch for its reply. */
+/**
+ * A follower is late if a change waits this long for its batch, or a batch for its reply. Healthy ones are far faster.
+ */
 const LATE_MS = 250
 
 export interface FollowerStreamDeps extends Pick<Context, 'clock' | 'client' | 'stats'> {
   readonly store: Pick<Store, 'countOf'>
   readonly backupPressure: BackupPressure
-  readonly pace: RateLimiter
+  readonly rateLimiter: RateLimiter
   readonly sentTombstones: SentTombstones
-  /** How long followers that lag behind still have to wait. */
-  readonly restMs: () => number
+  /** The remaining delay before bulk copies may start. */
+  readonly copyDelayMs: () => number
   readonly isNextPrimary: (partition: number) => boolean
-  /** A caller waits until followers have its write. */
+  /** Whether any write is waiting for acknowledgements. */
   readonly isAwaited: () => boolean
   readonly onEpoch: (stamp: number) => void
   readonly onReceipt: (part: Part, receipt: Receipt) => void
@@ -56,21 +60,21 @@ interface Batch {
   readonly parts: readonly Part[]
   readonly message: MessageOf<'follow'>
   readonly tombstones: TombstonesToSend
-  /** The changes that wait until these tombstones have arrived. */
+  /** The changes to send once these tombstones are acknowledged. */
   readonly next?: Batch
 }
 
 export class FollowerStream {
   readonly #peer: PeerId
   readonly #deps: FollowerStreamDeps
-  /** Partitions with changes for a follower that has everything else. */
+  /** Partitions with new changes, in which the follower is otherwise in sync. */
   readonly #changed = new Set<Partition>()
-  /** Partitions whose follower lacks more. */
+  /** Partitions in which the follower has to catch up, by a throttled bulk copy. */
   readonly #lagging = new Set<Partition>()
   readonly #sentRecords = new SentRecords()
-  /** The values of the batch under way, which may have to be sent again. */
+  /** Copies of the values in the batch in flight, which may have to be resent. */
   readonly #copies = new CopyArena()
-  #underWay: Batch | undefined
+  #inFlight: Batch | undefined
   #isScheduled = false
   #isClosed = false
   #cancelWait: Cancel = () => {}
@@ -83,15 +87,15 @@ export class FollowerStream {
     this.#deps = deps
   }
 
-  /** The follower is paused or far behind, so the changes under way are at risk. */
+  /** The follower is paused or far behind, so the unacknowledged changes are at risk. */
   get isLate(): boolean {
     const dueMs = this.#deps.clock.monotonic() - LATE_MS
     return (
-      (this.#underWay !== undefined && this.#sentMs < dueMs) || (this.#changed.size > 0 && this.#changedSinceMs < dueMs)
+      (this.#inFlight !== undefined && this.#sentMs < dueMs) || (this.#changed.size > 0 && this.#changedSinceMs < dueMs)
     )
   }
 
-  /** The partition has something for the follower. An urgent part does not wait behind copies. */
+  /** Marks a partition as having a part for the follower. An urgent part is not queued behind bulk copies. */
   note(partition: Partition, isUrgent = false): void {
     if (isUrgent || partition.progressTracker.isInSyncAt(this.#peer)) return this.#noteChanged(partition)
     this.#lagging.add(partition)
@@ -104,13 +108,13 @@ export class FollowerStream {
     this.#changed.add(partition)
     if (this.#lagging.size > 0) this.#lagging.delete(partition)
     // Later changes share the timer of the first one.
-    if (isFirst || this.#gatherMs() === 0) this.schedule()
+    if (isFirst || this.#lingerMs() === 0) this.schedule()
   }
 
-  /** Sends the range tombstones that the peer has not received. It may not be a follower. */
-  tellOfTombstones(): void {
+  /** Sends the range tombstones that the peer lacks, unless a batch is in flight. The peer need not be a follower. */
+  sendTombstones(): void {
     const { sentTombstones } = this.#deps
-    if (this.#underWay === undefined && !this.#isClosed && sentTombstones.unsentTo(this.#peer).tombstones.length > 0)
+    if (this.#inFlight === undefined && !this.#isClosed && sentTombstones.unsentTo(this.#peer).tombstones.length > 0)
       this.#send([])
   }
 
@@ -119,51 +123,54 @@ export class FollowerStream {
     this.#cancelWait()
   }
 
-  /** At the end of this turn, the next batch begins, or its wait. */
+  /** At the end of this turn, sends the next batch or starts the timer for it. */
   schedule(): void {
     const isIdle = this.#changed.size + this.#lagging.size === 0
-    if (isIdle || this.#isScheduled || this.#underWay !== undefined || this.#isClosed) return
+    if (isIdle || this.#isScheduled || this.#inFlight !== undefined || this.#isClosed) return
     this.#isScheduled = true
     this.#deps.clock.defer(() => {
       this.#isScheduled = false
-      if (this.#underWay === undefined && !this.#isClosed) this.#sendNext()
+      if (this.#inFlight === undefined && !this.#isClosed) this.#sendNext()
     })
   }
 
   #sendNext(): void {
-    const { pace, clock, restMs } = this.#deps
+    const { rateLimiter, clock, copyDelayMs } = this.#deps
     this.#cancelWait()
-    const changedMs = this.#changed.size > 0 ? this.#gatherMs() : Number.POSITIVE_INFINITY
-    const laggingMs = this.#lagging.size > 0 ? Math.max(pace.waitMs(), restMs()) : Number.POSITIVE_INFINITY
+    const changedMs = this.#changed.size > 0 ? this.#lingerMs() : Number.POSITIVE_INFINITY
+    const laggingMs = this.#lagging.size > 0 ? Math.max(rateLimiter.waitMs(), copyDelayMs()) : Number.POSITIVE_INFINITY
     const waitMs = Math.min(changedMs, laggingMs)
     if (waitMs > 0) {
       if (waitMs < Number.POSITIVE_INFINITY) this.#cancelWait = clock.after(waitMs, () => this.schedule())
       return
     }
-    // If both are due, they take turns. Otherwise steady writes would keep a new backup from all older records.
+    // If both are due, they alternate. Otherwise steady writes would starve the bulk copy to a new backup.
     this.#wasLagging = changedMs > 0 || (laggingMs <= 0 && !this.#wasLagging)
     if (this.#wasLagging) this.#sendLagging()
     else this.#send(this.#takeParts(this.#changed, this.isLate ? LATE_BATCH_BYTES_MAX : BATCH_BYTES_MAX))
   }
 
-  /** How long new changes can wait for more of them. */
-  #gatherMs(): number {
+  /** The remaining batching delay of new changes. */
+  #lingerMs(): number {
     const { clock, isAwaited } = this.#deps
-    const isDue = this.#changed.size >= GATHERED_MAX || isAwaited()
-    return isDue ? 0 : Math.max(0, this.#sentMs + GATHER_MS - clock.monotonic())
+    const isDue = this.#changed.size >= LINGER_PARTITIONS_MAX || isAwaited()
+    return isDue ? 0 : Math.max(0, this.#sentMs + LINGER_MS - clock.monotonic())
   }
 
   #sendLagging(): void {
-    const { pace, stats } = this.#deps
-    const parts = this.#takeParts(this.#laggingInOrder(), pace.chunkBytes)
+    const { rateLimiter, stats } = this.#deps
+    const parts = this.#takeParts(this.#laggingInOrder(), rateLimiter.chunkBytes)
     const bytes = bytesOfAll(parts)
-    pace.took(bytes)
+    rateLimiter.took(bytes)
     stats.transferBytesTotal += bytes
     stats.recordsPushedTotal += parts.reduce((sum, { entries }) => sum + entries.length, 0)
     this.#send(parts)
   }
 
-  /** The next primary gets its records first, because the deadline of a leave may allow only one copy of each. */
+  /**
+   * Partitions of which the follower is the next primary come first, because the deadline of a leaving member may allow
+   * only one copy of each record.
+   */
   *#laggingInOrder(): Iterable<Partition> {
     const { isNextPrimary } = this.#deps
     for (const partition of this.#lagging) if (isNextPrimary(partition.number)) yield partition
@@ -182,16 +189,19 @@ export class FollowerStream {
       parts.push(part)
       bytes += bytesOfPart(part) + this.#droppedBy(part) * DROPPED_RECORD_BYTES
     }
-    // `partFor` notes no partition, so none is lost here.
+    // `partFor` never marks a partition, so unmarking them afterwards loses no change.
     for (const noted of [this.#changed, this.#lagging]) {
-      // A set that loses its entries one by one builds a smaller table again and again.
+      // Prefer `clear`: a `Set` that is emptied one entry at a time rehashes again and again.
       if (noted === from && noted.size === taken.length) noted.clear()
       else if (noted.size > 0) for (const partition of taken) noted.delete(partition)
     }
     return parts
   }
 
-  /** A follower that begins anew drops the records that its rank does not need. After a release, these are all. */
+  /**
+   * Estimates how many records the follower drops for this part. At a `start`, it drops those that its rank does not
+   * need, and at a release all of them.
+   */
   #droppedBy(part: Part): number {
     const { partition, start } = part
     if (start === undefined) return 0
@@ -202,7 +212,7 @@ export class FollowerStream {
   #send(parts: readonly Part[]): void {
     const { sentTombstones } = this.#deps
     const tombstones = sentTombstones.unsentTo(this.#peer)
-    // The changes that were noted may have left with an earlier batch.
+    // The marked changes may already have been sent with an earlier batch.
     if (parts.length + tombstones.tombstones.length === 0) return this.schedule()
     const shortened = parts.map(part => this.#sentRecords.shortened(part))
     const batch: Batch = {
@@ -211,43 +221,44 @@ export class FollowerStream {
       tombstones
     }
     if (parts.length === 0 || bytesOfTombstones(tombstones.tombstones) <= BATCH_BYTES_MAX) return this.#begin(batch)
-    // Together with a large value, so many tombstones might fit into no message.
+    // Together with a large value, this many tombstones might exceed the message limit, so they are sent first.
     const next = { ...batch, message: { ...batch.message, tombstones: [] } }
     this.#begin({ parts: [], message: { ...batch.message, parts: [] }, tombstones, next })
   }
 
   #begin(batch: Batch): void {
-    this.#underWay = batch
+    this.#inFlight = batch
     this.#sentMs = this.#deps.clock.monotonic()
     this.#post(batch)
   }
 
   #post(batch: Batch): void {
     this.#deps.client.transfer(this.#peer, batch.message, reply => {
-      if (this.#underWay !== batch || this.#isClosed) return
-      if (reply.type === 'followed') this.#answered(batch, reply)
-      // The stream closes with the link.
-      else if (reply.type !== 'lost') this.#postAgain(batch)
+      if (this.#inFlight !== batch || this.#isClosed) return
+      if (reply.type === 'followed') this.#handleReply(batch, reply)
+      // A lost link needs no retry, because it closes the stream.
+      else if (reply.type !== 'lost') this.#retry(batch)
     })
   }
 
-  #postAgain(batch: Batch): void {
+  #retry(batch: Batch): void {
     this.#deps.clock.after(RETRY_MS, () => {
-      if (this.#underWay === batch && !this.#isClosed) this.#post(batch)
+      if (this.#inFlight === batch && !this.#isClosed) this.#post(batch)
     })
   }
 
-  #answered({ parts, tombstones, next }: Batch, reply: MessageOf<'followed'>): void {
+  #handleReply({ parts, tombstones, next }: Batch, reply: MessageOf<'followed'>): void {
     const { sentTombstones, backupPressure, onEpoch, onReceipt } = this.#deps
     sentTombstones.sent(this.#peer, tombstones)
-    sentTombstones.heard(reply.tombstones)
+    sentTombstones.merge(reply.tombstones)
     if (next !== undefined) return this.#begin(next)
-    this.#underWay = undefined
+    this.#inFlight = undefined
     this.#copies.release()
     onEpoch(reply.lastEpoch)
-    let place = 0
+    let index = 0
     for (const part of parts) {
-      const receipt = reply.receipts[place++] ?? 'behind'
+      const receipt = reply.receipts[index] ?? 'behind'
+      index++
       if (receipt !== 'held') this.#sentRecords.forget()
       onReceipt(part, receipt)
     }
@@ -260,7 +271,10 @@ function bytesOfAll(parts: readonly Part[]): number {
   return parts.reduce((sum, part) => sum + bytesOfPart(part), 0)
 }
 
-/** Names take no memory in a follower. If they counted, each eviction would cause further ones. */
+/**
+ * Excludes the names of evicted records, which take no memory at the follower. If they counted, each eviction would
+ * cause further ones.
+ */
 function bytesOfRecords(parts: readonly Part[]): number {
   return parts.flatMap(({ entries }) => entries).reduce((sum, entry) => sum + bytesOfEntry(entry), 0)
 }

@@ -1,4 +1,7 @@
-/** The streams of this primary, one for each linked member that it has something for (`follower-stream.ts`). */
+/**
+ * Manages the replication streams of this primary (`follower-stream.ts`), one for each linked member that it sends to.
+ * It passes their receipts to the partitions, and delays bulk copies after a topology change (replication.md P4).
+ */
 import type { PeerId } from '../base/ports/transport.ts'
 import type { Context } from '../cluster/topology/context.ts'
 import type { PartitionChange } from '../cluster/topology/partition-map.ts'
@@ -9,17 +12,20 @@ import type { Partition } from './state/partition.ts'
 import type { TakeoverScheduler } from './takeover-scheduler.ts'
 import type { WriteAcks } from './write-acks.ts'
 
-/** Copies of whole partitions wait this long after a new placement table, unless a caller needs them. */
-const REST_MS = 300
-/** The newcomers of one deploy are here by then. Later ones must not delay a join or a leave for ever. */
-const NEWCOMER_REST_MS_MAX = 3_000
-/** A full follower is left alone with the partition for this time. */
+/** Bulk copies are delayed this long after a new placement table, unless a caller needs them. */
+const COPY_DELAY_MS = 300
+/**
+ * Copies for a newcomer get extra delays only for this long after its stream opens. All newcomers of one deploy have
+ * arrived by then, and later ones must not hold up a join or a leave forever.
+ */
+const NEWCOMER_DELAY_MS_MAX = 3_000
+/** Backoff before a partition is offered again to a follower that had no memory for it. */
 const FULL_RETRY_MS = 60_000
 
 export interface FollowerStreamsDeps
-  extends Omit<FollowerStreamDeps, 'restMs' | 'isNextPrimary' | 'isAwaited' | 'onEpoch' | 'onReceipt'>,
+  extends Omit<FollowerStreamDeps, 'copyDelayMs' | 'isNextPrimary' | 'isAwaited' | 'onEpoch' | 'onReceipt'>,
     Pick<Context, 'links' | 'topology'> {
-  readonly takeoverScheduler: Pick<TakeoverScheduler, 'heardEpoch' | 'contested'>
+  readonly takeoverScheduler: Pick<TakeoverScheduler, 'observeEpoch' | 'contested'>
   readonly acks: Pick<WriteAcks, 'isAwaited'>
   readonly partitionAt: (number: number) => Partition
 }
@@ -27,7 +33,7 @@ export interface FollowerStreamsDeps
 export class FollowerStreams {
   readonly #deps: FollowerStreamsDeps
   readonly #streams = new Map<PeerId, FollowerStream>()
-  /** Followers that lag behind get their records from this time on. */
+  /** The time at which bulk copies to lagging followers may start. */
   #copyFromMs = 0
   /** The same for members that have no partitions yet. */
   #newcomersFromMs = 0
@@ -36,21 +42,21 @@ export class FollowerStreams {
     this.#deps = deps
   }
 
-  /** Undefined without a link. This member has none to itself. */
+  /** The stream to a peer, opened on demand. Undefined if there is no link, as for this member itself. */
   to(peer: PeerId): FollowerStream | undefined {
     return this.#streams.get(peer) ?? (this.#deps.links.has(peer) ? this.#open(peer) : undefined)
   }
 
   #open(peer: PeerId): FollowerStream {
     const { clock, acks, takeoverScheduler, topology } = this.#deps
-    const latestMs = clock.monotonic() + NEWCOMER_REST_MS_MAX
+    const latestMs = clock.monotonic() + NEWCOMER_DELAY_MS_MAX
     const isNewcomer = (): boolean => clock.monotonic() < latestMs && !topology.table().has(peer)
     const stream = new FollowerStream(peer, {
       ...this.#deps,
-      restMs: () => (isNewcomer() ? this.#newcomersFromMs : this.#copyFromMs) - clock.monotonic(),
+      copyDelayMs: () => (isNewcomer() ? this.#newcomersFromMs : this.#copyFromMs) - clock.monotonic(),
       isNextPrimary: partition => topology.nextTable().primary(partition) === peer,
       isAwaited: () => acks.isAwaited,
-      onEpoch: stamp => takeoverScheduler.heardEpoch(stamp),
+      onEpoch: stamp => takeoverScheduler.observeEpoch(stamp),
       onReceipt: (part, receipt) => this.#received(peer, part, receipt)
     })
     this.#streams.set(peer, stream)
@@ -66,23 +72,24 @@ export class FollowerStreams {
     if (receipt === 'full') clock.after(FULL_RETRY_MS, () => partition.progressTracker.retryFullBackup(peer))
   }
 
-  /** Sends the changes that were gathered, if a caller waits for followers. */
-  hurry(): void {
+  /** Ends the batching delay of all streams if a write is waiting for acknowledgements. */
+  flushIfAwaited(): void {
     if (this.#deps.acks.isAwaited) for (const stream of this.#streams.values()) stream.schedule()
   }
 
   /**
-   * The table has changed. All members have much to do now, and reads should find their new primary first. Backups do not
-   * wait if only members without partitions have joined or departed. Otherwise a crash loop would keep new backups empty.
+   * Delays bulk copies after a new table: all members are busy then, and reads should find their new primary first. If
+   * only members without partitions joined or departed, only the copies for newcomers are delayed. Otherwise a process
+   * in a crash loop would keep new backups empty.
    */
-  rest({ before, after, joined, departed }: PartitionChange): void {
-    this.#newcomersFromMs = this.#deps.clock.monotonic() + REST_MS
+  delayCopies({ before, after, joined, departed }: PartitionChange): void {
+    this.#newcomersFromMs = this.#deps.clock.monotonic() + COPY_DELAY_MS
     const isOnlyUnplaced = before === after && joined.length + departed.length > 0
     if (!isOnlyUnplaced) this.#copyFromMs = this.#newcomersFromMs
     this.#deps.backupPressure.tableChanged(isOnlyUnplaced)
   }
 
-  /** See `FollowerStream.isLate`. A member without a stream gets nothing, so it is late too. */
+  /** See `FollowerStream.isLate`. A member without a stream receives nothing, so it counts as late too. */
   isLate(peer: PeerId): boolean {
     return this.#streams.get(peer)?.isLate ?? true
   }

@@ -1,19 +1,20 @@
 /**
- * Large records that have grown since a follower got them. Only their new end is sent.
+ * Delta encoding for large records that grow by appending: a follower that has the previous version is sent only the
+ * appended bytes (replication.md P4).
  *
  *   primary                                                        follower
- *   ships version 1 with 35,000 bytes ──────────────────────────▶ stores them
- *   version 2 lies in the same memory, and is 40 bytes longer ──▶ has version 1: puts both parts together
- *                                                            └──▶ has not: `behind`, and gets all of the record
+ *   sends version 1 with 35,000 bytes ──────────────────────────▶ stores them
+ *   version 2 uses the same memory, and is 40 bytes longer ─────▶ has version 1: appends the 40 bytes
+ *                                                            └──▶ lacks it: replies `behind`, gets the whole record
  */
 import { grownBy, memoryOf, withHeadroom } from '../base/codec/growing-value.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
 import type { Entry, Part } from './state/entries.ts'
 
-/** Records that are remembered for one follower. */
+/** Maximum number of records that are tracked for one follower. */
 const RECORDS_MAX = 1_024
-/** A follower keeps this much free space behind a record that grows. So it seldom copies all of it. */
+/** Spare capacity that a follower allocates for a growing record, so that it seldom has to copy all of it. */
 const HEADROOM_SHARE = 1 / 8
 
 /** The version that the follower has, and the length of its bytes. */
@@ -22,7 +23,7 @@ interface Base {
   readonly bytes: number
 }
 
-/** An entry on its way. With a base, its record has only the bytes behind that. */
+/** An entry as it is sent. If it has a base, its record contains only the bytes after that base. */
 interface GrownEntry extends Entry {
   readonly base: Base | undefined
 }
@@ -32,19 +33,19 @@ interface Sent extends Base {
   readonly memory: number
 }
 
-/** The large records that one follower has. A new link begins with none. */
+/** Tracks the large records that one follower has been sent. A new link starts with none. */
 export class SentRecords {
   readonly #sent = new Map<string, Sent>()
 
-  /** The same part without bytes that the follower has. */
+  /** Returns the part without the bytes that the follower already has. */
   shortened(part: Part): GrownPart {
-    // Nearly always, no record has grown. A copy of each entry would take as long as sending it.
+    // Fast path: usually no record is a growing one, and copying each entry would cost as much as sending it.
     if (part.entries.every(({ record }) => memoryOf(record.bytes) === undefined)) return part as GrownPart
     const entries = part.entries.map(entry => this.#shortened(entry, part.start === undefined))
     return { ...part, entries }
   }
 
-  /** The follower may lack something. */
+  /** Sends all records in full again, because the follower may have missed a part. */
   forget(): void {
     this.#sent.clear()
   }
@@ -66,7 +67,7 @@ export class SentRecords {
   }
 }
 
-/** The part with whole records. Undefined if this follower lacks the first bytes of one. */
+/** Expands the deltas of a part to whole records. Undefined if this follower lacks the base of one. */
 export function completed(part: GrownPart, store: Pick<Store, 'record'>): Part | undefined {
   if (part.entries.every(({ base }) => base === undefined)) return part
   const entries: Entry[] = []
@@ -80,7 +81,7 @@ export function completed(part: GrownPart, store: Pick<Store, 'record'>): Part |
 
 function bytesFrom(base: Base, record: StoredRecord, store: Pick<Store, 'record'>): Uint8Array | undefined {
   const own = store.record(record.namespace, record.key)
-  // The same part may come twice.
+  // A part may be delivered twice.
   if (own !== undefined && own.stamp === record.stamp) return own.bytes
   if (own === undefined || own.stamp !== base.stamp || own.bytes.length !== base.bytes) return undefined
   const end = record.bytes

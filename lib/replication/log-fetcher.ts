@@ -1,8 +1,9 @@
 /**
- * The questions of a new primary: what state are the logs of other members in, and which entries does it lack?
+ * Sends the requests of a new primary (replication.md P3): `ask` for the state of another member's logs, and `fetch`
+ * for the entries that the primary lacks. The replies go to `state/log-recovery.ts`.
  *
- * All questions of one turn to one member share a message. Entries are fetched at `transferRate`. A partition for which a
- * caller waits does not wait itself.
+ * The state requests of one turn share a message per member and epoch. Fetches are throttled to `transferRate`. A fetch
+ * skips the queue if a call is blocked on its partition.
  */
 import { within } from '../base/async.ts'
 import type { Rebalanced } from '../base/observe/stats.ts'
@@ -22,24 +23,28 @@ import type { ReplicaProgress } from './state/progress-tracker.ts'
 
 const RETRY_MS = 20
 /**
- * A member with another view refuses a question. In a large mesh, gossip makes the views equal long before all of their
- * syncs have begun. So a question waits for its sync only for a pause, which doubles up to this time.
+ * Maximum backoff after a member has refused a request because its view differs. The retry waits for a view sync, but
+ * no longer than the backoff, which doubles each time. In a large mesh, gossip makes the views converge long before all
+ * syncs have started.
  */
-const PAUSE_MS_MAX = 1_000
+const BACKOFF_MS_MAX = 1_000
 const FETCHES_MAX = 8
-/** A new link gets one question for each epoch. Beyond these bytes, the others wait until the first has carried the tombstones. */
+/**
+ * A new link gets one `ask` per epoch, and each would repeat the unsent tombstones. If those exceed this size, the
+ * other requests are held until the first has delivered them.
+ */
 const REPEATED_BYTES_MAX = 16 * 1024
 
 export interface LogFetcherDeps extends Pick<Context, 'clock' | 'client' | 'stats' | 'topology'> {
-  readonly pace: RateLimiter
+  readonly rateLimiter: RateLimiter
   readonly sentTombstones: SentTombstones
   readonly dedupTable: Pick<DedupTable, 'close'>
-  /** A caller waits for this partition. */
+  /** Whether a call is blocked on this partition. */
   readonly hasCallers: (partition: Partition) => boolean
   /** Another member has begun a higher epoch. */
   readonly onContested: (partition: Partition, peer: PeerId) => void
   readonly onEpoch: (stamp: number) => void
-  /** All entries are here. The numbers are sums since the last call. */
+  /** All fetches have finished. Reports the totals since the previous call. */
   readonly onMoved: (moved: Rebalanced) => void
 }
 
@@ -53,21 +58,21 @@ interface Fetch {
 
 export class LogFetcher {
   readonly #deps: LogFetcherDeps
-  /** By member and epoch: the partitions to ask about at the end of this turn. */
-  readonly #toAsk = new Map<PeerId, Map<number, Set<Partition>>>()
-  /** The next pause for each member that has refused a question. */
-  readonly #pausesMs = new Map<PeerId, number>()
-  /** By member: the questions that wait until an earlier one has brought it many tombstones. */
+  /** By member and epoch: the partitions whose state is requested at the end of this turn. */
+  readonly #pendingAsks = new Map<PeerId, Map<number, Set<Partition>>>()
+  /** The next backoff for each member that has refused a request. */
+  readonly #backoffsMs = new Map<PeerId, number>()
+  /** By member: the requests that are held until an earlier one has delivered a large set of tombstones. */
   readonly #held = new Map<PeerId, (() => void)[]>()
   /**
-   * After a lost link, a log is fetched from its start again, while the earlier fetch may still wait for its turn. That one
-   * must not go on: its last page would complete a copy that lacks the first ones.
+   * The current fetch of each log. After a lost link, a log is fetched from the start again, while the earlier fetch
+   * may still be queued. That one must be abandoned, or its last page would complete a copy that lacks the first ones.
    */
   readonly #latest = new WeakMap<ReplicaProgress, Fetch>()
   #waiting: Fetch[] = []
-  #running = 0
+  #inFlight = 0
   #isStopped = false
-  #willContinue = false
+  #isDispatchScheduled = false
   #cancelWait: Cancel = () => {}
   #moved = { partitions: 0, records: 0, bytes: 0 }
 
@@ -80,37 +85,40 @@ export class LogFetcher {
     this.#cancelWait()
   }
 
-  /** Partitions whose entries are still to be fetched. */
+  /** The number of fetches that are queued or in flight. */
   get pending(): number {
-    return this.#waiting.length + this.#running
+    return this.#waiting.length + this.#inFlight
   }
 
   ask(partition: Partition, peer: PeerId): void {
-    if (this.#toAsk.size === 0) this.#deps.clock.defer(() => this.#askAll())
-    const byEpoch = this.#toAsk.get(peer) ?? new Map<number, Set<Partition>>()
-    this.#toAsk.set(peer, byEpoch)
+    if (this.#pendingAsks.size === 0) this.#deps.clock.defer(() => this.#flushAsks())
+    const byEpoch = this.#pendingAsks.get(peer) ?? new Map<number, Set<Partition>>()
+    this.#pendingAsks.set(peer, byEpoch)
     const { stamp } = partition.promised
     byEpoch.set(stamp, (byEpoch.get(stamp) ?? new Set()).add(partition))
   }
 
-  #askAll(): void {
-    const toAsk = [...this.#toAsk]
-    this.#toAsk.clear()
-    // Without a link, the member is asked when it has one.
-    for (const [peer, byEpoch] of toAsk)
+  #flushAsks(): void {
+    const pendingAsks = [...this.#pendingAsks]
+    this.#pendingAsks.clear()
+    // An unreachable member is queried when its link comes up (`ProgressTracker.linked`).
+    for (const [peer, byEpoch] of pendingAsks)
       if (this.#deps.topology.isReachable(peer))
-        for (const [stamp, partitions] of byEpoch) this.#askFor(peer, stamp, [...partitions])
+        for (const [stamp, partitions] of byEpoch) this.#sendAsk(peer, stamp, [...partitions])
   }
 
-  #askFor(peer: PeerId, stamp: number, partitions: readonly Partition[]): void {
+  #sendAsk(peer: PeerId, stamp: number, partitions: readonly Partition[]): void {
     const { client, topology, sentTombstones, clock } = this.#deps
-    const askAgain = (): void => {
+    const retry = (): void => {
       for (const partition of partitions)
         if (partition.promised.stamp === stamp && partition.progressTracker.phaseOf(peer) === 'asked')
           this.ask(partition, peer)
     }
     const held = this.#held.get(peer)
-    if (held !== undefined) return void held.push(askAgain)
+    if (held !== undefined) {
+      held.push(retry)
+      return
+    }
     const unsent = sentTombstones.unsentTo(peer)
     const numbers = partitions.map(({ number }) => number)
     const hashes = { viewHash: topology.viewHash(), processesHash: topology.processesHash() }
@@ -127,16 +135,16 @@ export class LogFetcher {
     if (isLarge) this.#held.set(peer, [])
     client.transfer(peer, request, reply => {
       if (isLarge) this.#releaseHeld(peer)
-      const pauseMs = this.#pausesMs.get(peer) ?? RETRY_MS
-      this.#pausesMs.delete(peer)
+      const backoffMs = this.#backoffsMs.get(peer) ?? RETRY_MS
+      this.#backoffsMs.delete(peer)
       if (this.#isStopped || reply.type === 'lost') return
-      if (reply instanceof CallFailed) clock.after(RETRY_MS, askAgain)
+      if (reply instanceof CallFailed) clock.after(RETRY_MS, retry)
       else if (reply.type === 'states') {
         sentTombstones.sent(peer, unsent)
-        this.#answered(peer, stamp, partitions, reply)
+        this.#handleStates(peer, stamp, partitions, reply)
       } else {
-        this.#pausesMs.set(peer, Math.min(2 * pauseMs, PAUSE_MS_MAX))
-        void within(clock, pauseMs, topology.syncViewWith(peer)).then(() => clock.after(RETRY_MS, askAgain))
+        this.#backoffsMs.set(peer, Math.min(2 * backoffMs, BACKOFF_MS_MAX))
+        void within(clock, backoffMs, topology.syncViewWith(peer)).then(() => clock.after(RETRY_MS, retry))
       }
     })
   }
@@ -144,13 +152,13 @@ export class LogFetcher {
   #releaseHeld(peer: PeerId): void {
     const held = this.#held.get(peer) ?? []
     this.#held.delete(peer)
-    if (!this.#isStopped) for (const ask of held) ask()
+    if (!this.#isStopped) for (const retry of held) retry()
   }
 
-  #answered(peer: PeerId, stamp: number, partitions: readonly Partition[], reply: MessageOf<'states'>): void {
+  #handleStates(peer: PeerId, stamp: number, partitions: readonly Partition[], reply: MessageOf<'states'>): void {
     const { sentTombstones, dedupTable, topology, onContested } = this.#deps
     this.#deps.onEpoch(reply.lastEpoch)
-    sentTombstones.heard(reply.tombstones)
+    sentTombstones.merge(reply.tombstones)
     topology.losses.heard(reply.lost, topology.table())
     if (reply.stall !== undefined) topology.losses.heardStall(reply.stall)
     for (const writer of reply.writers) dedupTable.close(writer)
@@ -174,71 +182,74 @@ export class LogFetcher {
     if (this.#deps.hasCallers(fetch.partition)) return this.#begin(fetch)
     if (isFirst) this.#waiting.unshift(fetch)
     else this.#waiting.push(fetch)
-    this.#continue()
+    this.#scheduleDispatch()
   }
 
-  /** A caller waits for this partition. */
-  want(partition: Partition): void {
-    const wanted = this.#waiting.filter(fetch => fetch.partition === partition)
-    if (wanted.length === 0) return
+  /** Starts the queued fetches of a partition now, because a call is blocked on it. */
+  prioritize(partition: Partition): void {
+    const urgent = this.#waiting.filter(fetch => fetch.partition === partition)
+    if (urgent.length === 0) return
     this.#waiting = this.#waiting.filter(fetch => fetch.partition !== partition)
-    for (const fetch of wanted) this.#begin(fetch)
+    for (const fetch of urgent) this.#begin(fetch)
   }
 
-  /** In the next turn. A request may be refused at once, and thousands of them would fill the stack. */
-  #continue(): void {
-    if (this.#willContinue) return
-    this.#willContinue = true
+  /**
+   * Dispatches the queued fetches in the next turn. A request may fail synchronously, and thousands of such failures
+   * would overflow the stack.
+   */
+  #scheduleDispatch(): void {
+    if (this.#isDispatchScheduled) return
+    this.#isDispatchScheduled = true
     this.#deps.clock.defer(() => {
-      this.#willContinue = false
-      this.#fetchNext()
+      this.#isDispatchScheduled = false
+      this.#dispatch()
     })
   }
 
-  #fetchNext(): void {
-    const { pace, clock } = this.#deps
+  #dispatch(): void {
+    const { rateLimiter, clock } = this.#deps
     this.#cancelWait()
-    while (this.#running < FETCHES_MAX && this.#waiting.length > 0 && !this.#isStopped) {
-      const waitMs = pace.waitMs()
+    while (this.#inFlight < FETCHES_MAX && this.#waiting.length > 0 && !this.#isStopped) {
+      const waitMs = rateLimiter.waitMs()
       if (waitMs > 0) {
-        this.#cancelWait = clock.after(waitMs, () => this.#fetchNext())
+        this.#cancelWait = clock.after(waitMs, () => this.#dispatch())
         return
       }
       this.#begin(this.#waiting.shift() as Fetch)
     }
-    if (this.pending === 0) this.#tellMoved()
+    if (this.pending === 0) this.#reportMoved()
   }
 
   #begin(fetch: Fetch): void {
-    const { client, pace } = this.#deps
+    const { client, rateLimiter } = this.#deps
     const { partition, peer, gap, stamp, from } = fetch
-    if (!this.#isWanted(fetch)) return this.#continue()
-    this.#running++
-    const page = { from, bytesMax: pace.chunkBytes }
+    if (!this.#isCurrent(fetch)) return this.#scheduleDispatch()
+    this.#inFlight++
+    const page = { from, bytesMax: rateLimiter.chunkBytes }
     const request = { type: 'fetch', stamp, partition: partition.number, ...gap, ...page } as const
     const end = (): void => {
-      this.#running--
-      this.#continue()
+      this.#inFlight--
+      this.#scheduleDispatch()
     }
     client.transfer(peer, request, reply => {
       if (this.#isStopped) return
-      if (reply instanceof CallFailed || reply.type === 'overloaded') return this.#failed(fetch, reply, end)
+      if (reply instanceof CallFailed || reply.type === 'overloaded') return this.#handleFailure(fetch, reply, end)
       end()
-      if (reply.type === 'fetched') this.#fetched(fetch, reply)
-      else if (this.#isWanted(fetch)) this.#deps.onContested(partition, peer)
+      if (reply.type === 'fetched') this.#handlePage(fetch, reply)
+      else if (this.#isCurrent(fetch)) this.#deps.onContested(partition, peer)
     })
   }
 
-  #isWanted(fetch: Fetch): boolean {
+  #isCurrent(fetch: Fetch): boolean {
     const { partition, peer, stamp } = fetch
     const other = partition.progressTracker.find(peer)
     if (other === undefined || this.#latest.get(other) !== fetch) return false
     return partition.promised.stamp === stamp && (other.phase === 'copying' || other.phase === 'merging')
   }
 
-  /** The fetch keeps its place during the pause. So a busy member gets few requests. */
-  #failed(fetch: Fetch, failure: CallFailed | MessageOf<'overloaded'>, end: () => void): void {
-    // With a lost link, the partition begins again.
+  /** Retries after a pause. The fetch keeps its slot meanwhile, so a busy member receives few requests. */
+  #handleFailure(fetch: Fetch, failure: CallFailed | MessageOf<'overloaded'>, end: () => void): void {
+    // After a lost link, the partition requests the member's state again, and starts a new fetch.
     if (failure.type === 'lost') return end()
     this.#deps.clock.after(RETRY_MS, () => {
       end()
@@ -246,9 +257,9 @@ export class LogFetcher {
     })
   }
 
-  #fetched(fetch: Fetch, { entries, isComplete, purged, digests, writers }: MessageOf<'fetched'>): void {
+  #handlePage(fetch: Fetch, { entries, isComplete, purged, digests, writers }: MessageOf<'fetched'>): void {
     const { partition, peer } = fetch
-    if (!this.#isWanted(fetch)) return
+    if (!this.#isCurrent(fetch)) return
     for (const writer of writers) this.#deps.dedupTable.close(writer)
     const page = { entries: withPartition(entries, partition.number), isComplete, purged, digests }
     this.#count(
@@ -257,20 +268,20 @@ export class LogFetcher {
     )
     partition.otherLogs.fetched(peer, page)
     fetch.from = entries.at(-1)?.position ?? fetch.from
-    // It goes on before all others, so that few partitions are half here.
+    // The next page goes to the front of the queue, so that few partitions are half fetched.
     if (!isComplete) this.#enqueue(fetch, true)
   }
 
   #count(bytes: number, records: number): void {
-    const { pace, stats } = this.#deps
-    pace.took(bytes)
+    const { rateLimiter, stats } = this.#deps
+    rateLimiter.took(bytes)
     stats.transferBytesTotal += bytes
     stats.recordsPulledTotal += records
     this.#moved.bytes += bytes
     this.#moved.records += records
   }
 
-  #tellMoved(): void {
+  #reportMoved(): void {
     const moved = this.#moved
     this.#moved = { partitions: 0, records: 0, bytes: 0 }
     if (moved.records > 0) this.#deps.onMoved(moved)

@@ -1,8 +1,10 @@
 /**
- * The log of each partition: the records in the store, and the ids of their writes.
+ * Implements the log of each partition on top of the store and the deduplication table: an entry is a record, together
+ * with the ids of its writes.
  *
- * As a follower, this member stores entries as the primary has them. As the primary, it merges the entries of others:
- * `state/merge-decision.ts` decides, and the cache may combine two values that were written apart (replication.md P8).
+ * A follower stores entries exactly as the primary has them. A primary merges the entries of other logs:
+ * `state/merge-decision.ts` resolves each key, and the cache's `merge` may combine two concurrently written values
+ * (replication.md P8).
  */
 
 import { disregard } from '../base/async.ts'
@@ -35,23 +37,29 @@ import {
 import { decideMerge } from './state/merge-decision.ts'
 import { mayBePurged } from './state/purge-marks.ts'
 
-/** A copy from another region is written with a TTL, so it may expire a little later than its original. */
+/**
+ * Tolerance for comparing expiry times. A copy from another region is written with a TTL, so it may expire slightly
+ * later than its original.
+ */
 export const SAME_END_MS = 100
-/** A tombstone tells the end of a record to members whose older record is not known here. */
-const NOTICE_MS = 1_000
+/**
+ * Minimum lifetime of the tombstone for a merged record that has expired. Other members may have an older record of the
+ * key that is unknown here.
+ */
+const EXPIRED_TOMBSTONE_MS_MIN = 1_000
 
 export interface StoreLogDeps extends Pick<Context, 'meshClock' | 'stats' | 'catalog' | 'compressor' | 'throttledLog'> {
   readonly store: Store
   readonly dedupTable: DedupTable
-  /** A record of another member was taken in, or was merged with the own one. */
+  /** A record of another member was accepted, or merged with the local one. */
   readonly onMerged: (record: StoredRecord) => void
-  /** This write has lost against the record of another log. `isApart`: both sides of a split have written the key. */
+  /** This write lost a conflict with the record of another log. `isApart`: both sides of a split wrote the key. */
   readonly onLost: (record: StoredRecord, isApart: boolean) => void
-  /** The own record of this key was replaced. */
+  /** The local record of this key was replaced by that of another log. */
   readonly onReplaced: (record: StoredRecord) => void
-  /** The primary has no such record any more. */
+  /** The record was removed because the primary no longer has it. */
   readonly onDropped: (record: RecordKey & { readonly partition: number }) => void
-  /** Records behind this position have left the log, and are not reported one by one. */
+  /** The records after this position were removed, and are not reported individually. */
   readonly onCut: (partition: number, position: number) => void
 }
 
@@ -88,10 +96,11 @@ export class StoreLog implements Log {
     const { record } = entry
     const { namespace, key, stamp } = record
     if (store.stampOf(namespace, key) > stamp) return false
-    // Such a record would count as a purge at once. The merge would then drop the changes of this member (replication.md P7).
+    // An expired or cleared record would count as a purge at once, and the merge would then drop the changes of this
+    // member (replication.md P7).
     const hasExpired = hidesOlder(record) && record.expiresAtMs <= meshClock.now()
     if (hasExpired || store.tombstoneOver(record, stamp) !== undefined) return false
-    // The other log may have lacked the record that this one replaces.
+    // The other log may never have had the local record that this one replaces, so `superseding` accounts for it.
     this.follow(partition, { ...entry, record: store.superseding(record) })
     this.#deps.onMerged(record)
     return true
@@ -116,7 +125,7 @@ export class StoreLog implements Log {
     const { store } = this.#deps
     for (const { namespace, key, stamp } of evicted) {
       const heldStamp = store.stampOf(namespace, key)
-      // An older record goes too, because it would come back in place of the evicted one.
+      // An older record is dropped too, or it would reappear in place of the evicted one.
       if (heldStamp > 0 && heldStamp <= stamp) this.#drop({ partition, namespace, key })
     }
   }
@@ -138,7 +147,7 @@ export class StoreLog implements Log {
       const record = kept.has(digestOf({ namespace, key })) ? undefined : store.record(namespace, key)
       if (record === undefined) continue
       const isLater = !mayBePurged(purged, record)
-      // The other log has never had a later one, so its member must get it like a change.
+      // A record above the purge mark was never in the other log. Move it after the fork, so that it is replicated.
       if (isLater && store.positionOf(namespace, key) <= fork) store.renew(namespace, key)
       if (isLater) continue
       this.#drop({ partition, namespace, key })
@@ -165,13 +174,14 @@ export class StoreLog implements Log {
       return record
     }
     if (verdict === 'both' && record !== undefined) {
-      // A side that began without the value has not changed it, but written another one.
+      // A side that began without the value wrote a new one rather than changed it (replication.md P8).
       const isOlder = record.stamp < terms.sinceStamp || other.record.stamp < terms.ownSinceStamp
       const merged = this.mergeValues(record, other, isOlder)
       if (merged !== undefined) return merged
       const isLater = record.stamp > other.record.stamp
-      // An older value was written before the split, and the other side has not known it.
-      const [lost, sinceStamp] = isLater ? [other.record, terms.ownSinceStamp] : [record, terms.sinceStamp]
+      // A value below `sinceStamp` was written before the split, and the other side never had it.
+      const lost = isLater ? other.record : record
+      const sinceStamp = isLater ? terms.ownSinceStamp : terms.sinceStamp
       if (lost.isForRegions) onLost(lost, lost.stamp >= sinceStamp)
       if (isLater) return this.#keepOver(record, other)
     }
@@ -179,22 +189,28 @@ export class StoreLog implements Log {
     return this.#take(partition, record, other)
   }
 
-  /** Near caches may still have the value. */
+  /** Reports a purged record as a tombstone, because near caches may still have its value. */
   #reportPurge(record: StoredRecord): void {
     this.#deps.onMerged(tombstoneFor(record, record.expiresAtMs))
   }
 
-  /** The record of this key has lost. The writes in it that depend on the old value are made again when they come. */
+  /**
+   * The local record lost a conflict. Forgets its writes that depend on the previous value, so that their retries are
+   * applied to the winner.
+   */
   #forgetLost(own: StoredRecord, since: number): void {
     const { dedupTable } = this.#deps
     for (const { id, reply } of dedupTable.writesOf(own, since, Infinity))
       if (dependsOnTheValue(reply)) dedupTable.forget(id, reply)
   }
 
-  /** The other record has lost. A `set` or `delete` in it counts as made before the record here, and is not made again. */
+  /**
+   * The other record lost a conflict. A `set` or `delete` in it is ordered before the local record, so its id is kept,
+   * and a retry is not applied.
+   */
   #keepOver(own: StoredRecord, { record, writes }: Entry): StoredRecord | undefined {
     const { store, dedupTable, meshClock } = this.#deps
-    // Followers get the ids only if the key changes before their next complete part.
+    // Followers receive these ids only if the key changes before their next complete part.
     const position = store.lastPosition(own.partition) + 1
     for (const write of writes)
       if (!dependsOnTheValue(write.reply)) dedupTable.rememberOther(write, meshClock.now(), record, position)
@@ -206,12 +222,12 @@ export class StoreLog implements Log {
     const { store, dedupTable, meshClock, onMerged, onReplaced } = this.#deps
     const nowMs = meshClock.now()
     const position = store.lastPosition(partition) + 1
-    // Other members must not keep an older record if this one has already expired (deletes.md T1). A cleared one counts
-    // as purged (P7).
-    const isOver = record.expiresAtMs <= nowMs && store.tombstoneOver(record, record.stamp) === undefined
-    const neededMs = Math.max(own?.expiresAtMs ?? 0, nowMs + NOTICE_MS)
+    // If the record has expired, a tombstone must remove older records at other members (deletes.md T1). A cleared
+    // record counts as purged instead (replication.md P7).
+    const hasExpired = record.expiresAtMs <= nowMs && store.tombstoneOver(record, record.stamp) === undefined
+    const neededMs = Math.max(own?.expiresAtMs ?? 0, nowMs + EXPIRED_TOMBSTONE_MS_MIN)
     const superseding = store.superseding(record)
-    const lasting = isOver ? stubOf(superseding, nowMs, store.tombstoneTtlMs, neededMs) : superseding
+    const lasting = hasExpired ? stubOf(superseding, nowMs, store.tombstoneTtlMs, neededMs) : superseding
     if (!store.follow({ position, record: lasting ?? record }, nowMs)) return undefined
     if (own !== undefined) onReplaced(own)
     for (const write of writes) dedupTable.rememberOther(write, nowMs, record, position)
@@ -219,7 +235,7 @@ export class StoreLog implements Log {
     return store.record(record.namespace, record.key)
   }
 
-  /** Undefined if the later value stays. */
+  /** Merges two concurrently written values, and stores the result. Undefined if the later value wins instead. */
   mergeValues(own: StoredRecord, { record: other, writes }: Entry, isOlder = false): StoredRecord | undefined {
     const tags = this.#isLive(own) && this.#isLive(other) ? unitedTags(own, other) : undefined
     const bytes = tags && this.#mergedValue(own, other, isOlder)
@@ -230,9 +246,10 @@ export class StoreLog implements Log {
     const later = own.stamp > other.stamp ? own : other
     const isNothingNew =
       Buffer.compare(bytes, later.bytes) === 0 && later.expiresAtMs + SAME_END_MS >= expiry.expiresAtMs
-    // Three regions that merge at once would answer each new version with another one, for ever.
+    // Without this check, three regions that merge at once would answer each new version with another one, forever.
     if (isNothingNew && writes.length === 0) return undefined
-    // Equal loaded or touched values only get the longer lifetime. A new version would replace a write of another region.
+    // Equal values that were only loaded or touched keep the later version, and get the longer lifetime. A new version
+    // would overwrite a write of another region.
     const isForRegions = [own, other].some(record => record.isForRegions || Buffer.compare(bytes, record.bytes) !== 0)
     const stamp = isForRegions ? meshClock.stamp() : later.stamp
     const merged = store.superseding({ ...own, bytes, isForRegions, stamp, ...expiry }, shorter)
@@ -243,23 +260,24 @@ export class StoreLog implements Log {
     return isStored ? merged : undefined
   }
 
-  /** The result of a merge has a new version, so it would undo a clear or a soft delete. */
+  /** Only fresh values are merged. The result has a new version, which would undo a clear or a soft delete. */
   #isLive(record: StoredRecord): boolean {
     const { store, meshClock } = this.#deps
     const isFresh = record.kind === 'value' && freshUntil(record) > meshClock.now()
     return isFresh && store.tombstoneOver(record, record.stamp) === undefined
   }
 
-  /** The value that `merge` of the cache makes of two values that were written apart. */
+  /** Calls the cache's `merge` on two concurrently written values. Undefined if they must not or cannot be merged. */
   #mergedValue(own: StoredRecord, other: StoredRecord, isOlder: boolean): Uint8Array | undefined {
     const { catalog, compressor, meshClock, stats, throttledLog } = this.#deps
     const [earlier, later] = own.stamp > other.stamp ? [other, own] : [own, other]
     const { merge, mergeOlder, codec, name, load } = catalog.definition(own.namespace) ?? {}
     if (isOlder && mergeOlder === undefined) return undefined
-    // A loaded row may be older than a delete. But `touch` and copies of other regions are not cross-region changes either.
+    // A loaded row may predate a delete, so it is not merged. `isForRegions` is false for loaded values, but also for
+    // touched ones and copies from other regions, so it is checked only if the cache has a loader.
     if ([own, other].some(({ negative, isForRegions }) => negative || (load !== undefined && !isForRegions)))
       return undefined
-    // Both sides may have made the same write, and its caller knows of one. A `touch` on either side lasts.
+    // Equal values may be one write that both sides applied, which must count once. A `touch` on either side is kept.
     if (earlier.expiresAtMs > later.expiresAtMs && Buffer.compare(own.bytes, other.bytes) === 0) return own.bytes
     if (merge === undefined || codec === undefined || name === undefined) return undefined
     const location = { cache: name, key: own.key }
@@ -276,7 +294,7 @@ export class StoreLog implements Log {
       const merged = isOlder ? mergeOlder?.(entryFor(earlier), entryFor(later)) : merge(entryFor(own), entryFor(other))
       disregard(merged)
       const bytes = codec.encode(merged, location)
-      // Its writer may compress differently, and `mergeValues` must see that the value is not new.
+      // The writer may have compressed differently. Return its bytes, so that `mergeValues` sees that nothing changed.
       if (isSameValue(compressor, bytes, later.bytes)) return later.bytes
       if (bytes.length <= VALUE_BYTES_MAX) return bytes
       throw new Error(`its result has ${bytes.length} bytes, and a value may have ${VALUE_BYTES_MAX}`)
@@ -291,18 +309,23 @@ export class StoreLog implements Log {
   }
 }
 
-/** Undefined if they are too many. A value that lacked one of them would outlive its invalidation. */
+/**
+ * The union of the records' tags, or undefined if there are too many. No tag may be left out, or the value would
+ * survive its invalidation.
+ */
 function unitedTags(...records: readonly StoredRecord[]): Uint8Array | undefined {
   const tags = new Set(records.flatMap(({ lifetime }) => decodeTags(lifetime?.tags ?? NO_TAGS)).filter(isTag))
   return tags.size > TAGS_MAX ? undefined : encodeTags([...tags], 'the tags of a merged value')
 }
 
-/** A partition may have a hundred thousand records, and all of them must fit in one message. */
+/**
+ * A short hash of a record's name. A partition may have 100,000 records, and their digests must fit into one message.
+ */
 export function digestOf({ namespace, key }: RecordKey): number {
   return hash52(`${namespace}\n${key}`)
 }
 
-/** All other writes depend on the value before them. */
+/** The replies of blind writes. All other writes depend on the previous value. */
 const NEEDS_NO_OLD_VALUE: ReadonlySet<LoggedWrite['reply']['type']> = new Set(['written', 'removed', 'touched'])
 
 function dependsOnTheValue({ type }: LoggedWrite['reply']): boolean {

@@ -1,8 +1,8 @@
 /**
- * The things that a member tells others each second, because no change may come that would tell them:
+ * Sends notices once a second. An idle partition has no replication traffic that could carry them:
  *
- * - its primaries hear of surplus records (replication.md P6), and of capacity for a copy that was given up (P7)
- * - all data members hear of range tombstones (T5)
+ * - to primaries: surplus records (replication.md P6), and capacity for a copy that was dropped (replication.md P7)
+ * - to all data members: range tombstones (deletes.md T5)
  */
 import { waitUntil } from '../base/async.ts'
 import { getOrMake } from '../base/get-or-make.ts'
@@ -14,9 +14,9 @@ import type { FollowerStreams } from './follower-streams.ts'
 import type { SentTombstones } from './sent-tombstones.ts'
 import type { Partition } from './state/partition.ts'
 
-/** So many members hear of new range tombstones in one tick. */
-const TOLD_PER_TICK_MAX = 16
-/** In a deploy, a full member may lack capacity for about a minute (`backup-pressure.ts`). */
+/** Maximum number of peers that are sent new range tombstones per tick. */
+const PEERS_PER_TICK_MAX = 16
+/** How long copies may lack memory before a warning. In a deploy, about a minute is normal (`backup-pressure.ts`). */
 const FULL_WARN_MS = 120_000
 const FULL_QUIET_MS = 3_600_000
 
@@ -29,7 +29,7 @@ export interface PeriodicNoticesDeps extends Pick<Context, 'self' | 'clock' | 'o
 
 export class PeriodicNotices {
   readonly #deps: PeriodicNoticesDeps
-  /** The bytes of each partition that was given up, until there is capacity for them again. */
+  /** The size of each copy that was dropped for lack of memory, until there is capacity for it again. */
   readonly #bytesGivenUp = new Map<number, number>()
   #ticks = 0
   /** The last time at which this member had capacity for all of its copies. */
@@ -44,41 +44,45 @@ export class PeriodicNotices {
   }
 
   tick(): void {
-    this.#tellOfSurplus()
+    this.#reportSurplus()
     this.#reportFreedCapacity()
     this.#warnIfFull()
-    this.#tellOfTombstones(this.#nextInTurn())
+    this.#sendTombstonesTo(this.#nextInTurn())
   }
 
-  /** Tells all data members of the range tombstones now. False if one of them has not answered in time. */
+  /** Sends the range tombstones to all data members now. Resolves to false if one does not acknowledge in time. */
   async spreadTombstones(timeoutMs: number): Promise<boolean> {
     const { clock, topology, self } = this.#deps
     const lacksOne = this.#deps.sentTombstones.watch()
-    const tellTheRest = (): boolean => {
+    const sendToRemaining = (): boolean => {
       const rest = topology.dataMembers().filter(({ id }) => id !== self && !topology.isSuspect(id) && lacksOne(id))
-      this.#tellOfTombstones(rest)
+      this.#sendTombstonesTo(rest)
       return rest.length === 0
     }
-    await waitUntil(clock, clock.monotonic() + timeoutMs, tellTheRest)
-    return tellTheRest()
+    await waitUntil(clock, clock.monotonic() + timeoutMs, sendToRemaining)
+    return sendToRemaining()
   }
 
-  /** Each member hears of them with the next change, or now. */
-  #tellOfTombstones(members: readonly MemberRecord[]): void {
-    for (const { id } of members) this.#deps.streams.to(id)?.tellOfTombstones()
+  /** A stream with a batch in flight is skipped. Its next batch carries the tombstones. */
+  #sendTombstonesTo(members: readonly MemberRecord[]): void {
+    for (const { id } of members) this.#deps.streams.to(id)?.sendTombstones()
   }
 
-  /** All data members, or the next ones of many. Otherwise each `clear` would make each two members talk within a second. */
+  /**
+   * The data members to notify in this tick. A large mesh is served round-robin, or each `clear` would cause traffic
+   * between every pair of members within a second.
+   */
   #nextInTurn(): readonly MemberRecord[] {
     const members = this.#deps.topology.dataMembers()
-    if (members.length <= TOLD_PER_TICK_MAX) return members
-    const first =
-      (this.#ticks++ * TOLD_PER_TICK_MAX + members.findIndex(({ id }) => id === this.#deps.self)) % members.length
-    return [...members, ...members].slice(first + 1, first + 1 + TOLD_PER_TICK_MAX)
+    if (members.length <= PEERS_PER_TICK_MAX) return members
+    const ownIndex = members.findIndex(({ id }) => id === this.#deps.self)
+    const first = (this.#ticks * PEERS_PER_TICK_MAX + ownIndex) % members.length
+    this.#ticks++
+    return [...members, ...members].slice(first + 1, first + 1 + PEERS_PER_TICK_MAX)
   }
 
-  /** Tells the primaries of records that this member need not keep. They may lack them. */
-  #tellOfSurplus(): void {
+  /** Reports the partitions in which this member has surplus records. Their primaries may lack those records. */
+  #reportSurplus(): void {
     const { store, topology, self } = this.#deps
     const isFollowed = (partition: number): boolean => {
       const { isInSync, promised } = this.#deps.partitionAt(partition)
@@ -87,12 +91,13 @@ export class PeriodicNotices {
       return needsAll && isInSync && promised.member === topology.primaryOf(partition)
     }
     const surplus = store.heldPartitions().filter(number => topology.primaryOf(number) !== self && !isFollowed(number))
-    this.#tellPrimaries('surplus', surplus)
+    this.#notifyPrimaries('surplus', surplus)
   }
 
   /**
-   * A primary hears only with its next change that a copy was given up. Without a change, the copy would be missing for
-   * good. Only partitions that fit are named. Others would push out further copies, without end.
+   * Reports the dropped copies for which there is memory again. A primary learns of a dropped copy only when it sends
+   * its next change, so an idle partition would lack its copy forever. Only partitions that fit are reported, because
+   * others would displace further copies in an endless cycle.
    */
   #reportFreedCapacity(): void {
     let { backupCapacity } = this.#deps.store
@@ -104,7 +109,7 @@ export class PeriodicNotices {
       backupCapacity -= bytes
       fitting.push(number)
     }
-    this.#tellPrimaries('capacityFreed', fitting)
+    this.#notifyPrimaries('capacityFreed', fitting)
   }
 
   #warnIfFull(): void {
@@ -118,7 +123,7 @@ export class PeriodicNotices {
       )
   }
 
-  #tellPrimaries(type: 'surplus' | 'capacityFreed', numbers: readonly number[]): void {
+  #notifyPrimaries(type: 'surplus' | 'capacityFreed', numbers: readonly number[]): void {
     const { topology, outbox, self } = this.#deps
     const byPrimary = new Map<PeerId, number[]>()
     for (const partition of numbers) {

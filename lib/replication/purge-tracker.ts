@@ -1,6 +1,7 @@
 /**
- * The store removes records by itself: it evicts them, they expire, or a range tombstone covers them. Such a removal has
- * no position in the log. So this module tells the partition of it, and then the readers of the log.
+ * Reports to replication the records that the store removes on its own: by eviction, by expiry, or under a range
+ * tombstone. Such a removal is no entry in the log. This module therefore notifies the partition, which keeps a purge
+ * mark (replication.md P7), and then the other readers of the log.
  */
 import { Signal } from '../base/signal.ts'
 import type { Evicted, Purge, RemovalListener } from '../store/memory-limit.ts'
@@ -19,13 +20,13 @@ export interface PurgeTrackerDeps {
 
 export class PurgeTracker implements RemovalListener {
   /**
-   * A record was purged, and the log does not show it. With a `position`, a reader that has the log up to there may
-   * ignore it.
+   * A record was removed without an entry in the log. If there is a `position`, a reader that has the log up to there
+   * may ignore the removal.
    */
   readonly dropped = new Signal<RecordKey & { readonly partition: number; readonly position?: number }>()
-  /** A record has left no tombstone, and another log may still have an older one of its key. */
+  /** A record was removed without a tombstone, and another log may still have an older record of its key. */
   readonly purged = new Signal<{ readonly partition: number; readonly position: number; readonly purge: Purge }>()
-  /** The partition did not fit here. */
+  /** The local copy of a partition was dropped for lack of memory. */
   readonly emptied = new Signal<number>()
   readonly #deps: PurgeTrackerDeps
 
@@ -39,14 +40,14 @@ export class PurgeTracker implements RemovalListener {
     const { namespace, key, partition } = record
     partitionAt(partition).evicted(record)
     this.dropped.emit(record)
-    // A tombstone has taken its place, and followers need it too.
+    // If the eviction left a tombstone in the record's place, the followers need that too.
     if (!store.isUnacknowledged(namespace, key)) return
     store.renew(namespace, key)
     onChanged(store.record(namespace, key) as StoredRecord)
   }
 
   ended(partition: number, position: number, { namespace, stamp, backups }: Purge): void {
-    // Only older records were purged. A value of the same version has expired too, unless a `touch` has prolonged it.
+    // The mark covers only lower versions. A value of the same version has expired too, unless a `touch` extended it.
     const purge = { namespace, stamp: stamp - 1, backups }
     this.#deps.partitionAt(partition).recordPurged(position, purge)
     this.purged.emit({ partition, position, purge })

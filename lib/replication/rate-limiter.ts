@@ -1,13 +1,13 @@
 import type { Clock } from '../base/ports/runtime.ts'
 
-/** The size of one transfer: small enough for many a second, and large enough to be worth a message. */
+/** Bounds of a chunk: small enough to send many per second, and large enough to be worth a message. */
 const CHUNK_BYTES_MIN = 4 * 1024
 const CHUNK_BYTES_MAX = 256 * 1024
 const CHUNKS_PER_SECOND = 40
 
 /**
- * Limits the bytes a second. A transfer first waits for its turn. There are no bursts, because a large transfer would
- * delay the small messages behind it.
+ * Throttles transfers to a number of bytes per second. A caller waits for `waitMs`, and then reports its bytes with
+ * `took`. Idle time earns no burst, because a large transfer would delay the small messages queued behind it.
  */
 export class RateLimiter {
   readonly #clock: Clock
@@ -29,7 +29,7 @@ export class RateLimiter {
     return Math.max(0, this.#freeAtMs - this.#clock.monotonic())
   }
 
-  /** Counts a transfer. */
+  /** Charges a transfer against the limit. */
   took(bytes: number): void {
     this.#freeAtMs = Math.max(this.#freeAtMs, this.#clock.monotonic()) + bytes / this.#bytesPerMs
   }

@@ -1,11 +1,13 @@
 /**
- * Data moves first, partitions second (replication.md P5). The record of a member says which weight it will have. So all
- * members know the placement table that comes next, and the primaries copy their records to its replicas.
+ * Coordinates a planned change of weight, so that records move before their partitions do (replication.md P5). The
+ * membership record of a member announces its next weight. Every member can thus compute the next placement table, and
+ * the primaries copy their records to its replicas in advance.
  *
- *   newcomer ─▶ "I will have weight 1" ─▶ primaries copy ─▶ "all copies are there" ─▶ the newcomer takes its weight
+ *   newcomer sends `prepare` ─▶ primaries copy ─▶ they reply `prepared` ─▶ the newcomer takes its weight
  *
- * A primary keeps the question until its copies are there, and then answers all members that have asked. So the newcomers
- * of a deploy take their weight together. One after the other, each would make all others wait for new copies.
+ * `prepare` is a long poll: a primary holds the requests until its copies are complete, and then replies to all at
+ * once. The newcomers of a deploy thus take their weight together. If they did so one by one, each would change the
+ * table and make the others wait for new copies.
  */
 import { pause } from '../base/async.ts'
 import type { PeerId } from '../base/ports/transport.ts'
@@ -17,10 +19,10 @@ import type { Context } from '../cluster/topology/context.ts'
 import type { Partition } from './state/partition.ts'
 import type { Ranked } from './state/progress-tracker.ts'
 
-const ASK_EVERY_MS = 50
-const ANSWER_MS_MAX = 2_000
-/** After this time, a primary answers that copies are still missing. */
-const KEEP_MS_MAX = 500
+const POLL_EVERY_MS = 50
+const REPLY_TIMEOUT_MS = 2_000
+/** The longest that a primary holds a `prepare` request before it replies that copies are still missing. */
+const HOLD_MS_MAX = 500
 
 export interface RebalancerDeps extends Pick<Context, 'self' | 'clock' | 'client' | 'server' | 'topology'> {
   readonly partitionAt: (number: number) => Partition
@@ -30,69 +32,76 @@ export interface RebalancerDeps extends Pick<Context, 'self' | 'clock' | 'client
 
 export class Rebalancer {
   readonly #deps: RebalancerDeps
-  /** The members that wait for an answer. */
-  readonly #askers = new Set<Respond>()
+  /** The pending `prepare` requests. */
+  readonly #pendingReplies = new Set<Respond>()
   #isWatching = false
 
   constructor(deps: RebalancerDeps) {
     this.#deps = deps
     deps.server.handle('prepare', (peer, { weight }, respond) => {
-      if (deps.topology.recordOf(peer)?.nextWeight !== weight) return void respond({ type: 'notPrimary' })
-      this.#askers.add(respond)
-      if (!this.#isWatching) void this.#answerWhenPrepared()
-      return () => this.#askers.delete(respond)
+      if (deps.topology.recordOf(peer)?.nextWeight !== weight) {
+        respond({ type: 'notPrimary' })
+        return undefined
+      }
+      this.#pendingReplies.add(respond)
+      if (!this.#isWatching) void this.#replyWhenPrepared()
+      return () => this.#pendingReplies.delete(respond)
     })
   }
 
-  async #answerWhenPrepared(): Promise<void> {
+  async #replyWhenPrepared(): Promise<void> {
     const { clock } = this.#deps
     this.#isWatching = true
-    const untilMs = clock.monotonic() + KEEP_MS_MAX
+    const untilMs = clock.monotonic() + HOLD_MS_MAX
     let isReady = this.#isPrepared()
-    // Each look visits all own partitions, while reads wait. So it is rare.
-    for (; !isReady && clock.monotonic() < untilMs; isReady = this.#isPrepared()) await pause(clock, ASK_EVERY_MS)
+    // Each check visits all own partitions and blocks reads meanwhile, so it runs only at intervals.
+    while (!isReady && clock.monotonic() < untilMs) {
+      await pause(clock, POLL_EVERY_MS)
+      isReady = this.#isPrepared()
+    }
     this.#isWatching = false
-    for (const respond of this.#askers) respond({ type: 'prepared', isReady })
-    this.#askers.clear()
+    for (const respond of this.#pendingReplies) respond({ type: 'prepared', isReady })
+    this.#pendingReplies.clear()
   }
 
   /**
-   * Resolves when this member can have its next weight and nobody lacks a copy, or at the deadline.
+   * Resolves when this member can take its next weight without leaving a replica short of records, or at the deadline.
    *
-   * The wait ends at once if all members leave. It also ends once another member serves, if this one has come back with its
-   * records, if a previous primary has resigned, or if all of them have departed. During a longer wait, the others would be
-   * primary of too many partitions. They would evict records, or lack the time to fetch them.
+   * A leaving member does not wait if all members are leaving. A joining member stops waiting as soon as another member
+   * serves, provided that it has restored records from its files, or a previous primary has resigned, or all of those
+   * have departed. During a longer wait, the others would be primary of too many partitions, and would evict records or
+   * lack the time to fetch them.
    */
   async prepare(weight: number, untilMs: number, hasReturned = false): Promise<void> {
     const { clock, topology } = this.#deps
-    let isOver = false
+    let hasEnded = false
     const before = new Set(topology.dataMembers().map(({ id }) => id))
     const haveAllDeparted = (): boolean => before.size > 0 && !topology.dataMembers().some(({ id }) => before.has(id))
     const hasAnyResigned = (): boolean =>
       topology.members().some(({ id, status }) => status === 'leaving' && before.has(id))
     const isNeeded = (): boolean => (hasAnyResigned() || haveAllDeparted()) && this.#reachesAll()
     const needsCopies = (): boolean => {
-      if (isOver) return false
+      if (hasEnded) return false
       if (weight === 0) return topology.nextTable().ids.length > 0 && !this.#isSiteLeaving()
       return !((hasReturned || isNeeded()) && topology.isServed())
     }
     const watch = async (): Promise<void> => {
-      while (needsCopies()) await topology.nextChange(KEEP_MS_MAX)
+      while (needsCopies()) await topology.nextChange(HOLD_MS_MAX)
     }
-    const ask = async (): Promise<void> => {
+    const poll = async (): Promise<void> => {
       while (needsCopies() && !(await this.#areAllReady(weight, untilMs, hasReturned))) {
         if (topology.state === 'left' || clock.monotonic() >= untilMs) return
-        await pause(clock, ASK_EVERY_MS)
+        await pause(clock, POLL_EVERY_MS)
       }
     }
-    await Promise.race([ask(), watch()]).finally(() => {
-      isOver = true
+    await Promise.race([poll(), watch()]).finally(() => {
+      hasEnded = true
     })
   }
 
   /**
-   * All members of this host or zone leave, and one has given up its partitions. The last one to do so would be a replica
-   * of everything meanwhile, and evict records.
+   * Whether all members of this host or zone are leaving, and one has already resigned. If the others kept waiting, the
+   * last of them would become a replica of every partition, and evict records.
    */
   #isSiteLeaving(): boolean {
     const { topology, self } = this.#deps
@@ -106,41 +115,42 @@ export class Rebalancer {
   }
 
   /**
-   * Without data members, all others are asked, because they may be reading their files. If this member has come back with
-   * records, it needs an answer from each of them. In a new mesh, a missing answer does not delay the start.
+   * Polls the data members once. If no member serves yet, it polls all others, because they may be reading their files.
+   * A member that has restored records needs a reply from each one that will have a weight. In a new mesh, a missing
+   * reply does not delay the start.
    */
   async #areAllReady(weight: number, untilMs: number, hasReturned: boolean): Promise<boolean> {
     const { clock, topology, self } = this.#deps
     const isServed = topology.isServed()
     const others = (isServed ? topology.dataMembers() : topology.members()).filter(({ id }) => id !== self)
-    const timeoutMs = Math.max(1, Math.min(untilMs - clock.monotonic(), ANSWER_MS_MAX))
+    const timeoutMs = Math.max(1, Math.min(untilMs - clock.monotonic(), REPLY_TIMEOUT_MS))
     const isReady = async ({ id, nextWeight }: MemberRecord): Promise<boolean> => {
       const mustAnswer = hasReturned && nextWeight > 0
       if (!topology.isReachable(id)) return !mustAnswer
-      return (await this.#ask(id, { type: 'prepare', weight }, timeoutMs)) ?? !(isServed || mustAnswer)
+      return (await this.#requestPrepare(id, { type: 'prepare', weight }, timeoutMs)) ?? !(isServed || mustAnswer)
     }
     const isAgreed = (await Promise.all(others.map(isReady))).every(Boolean) && isServed === topology.isServed()
     return isAgreed && (weight === 0 || this.#reachesAll()) && this.#isPrepared()
   }
 
   /**
-   * A primary without a link has copied nothing here, and one that is leaving may have last records and open writes.
-   * Within 3 s it has a link again, or is dead.
+   * Whether every other member with a weight is reachable. A primary without a link has copied nothing here, and a
+   * leaving one may still have records and open writes. Within 3 s, it is either linked again or dead.
    */
   #reachesAll(): boolean {
     const { topology, self } = this.#deps
     return topology.members().every(({ id, weight }) => id === self || weight === 0 || topology.isReachable(id))
   }
 
-  /** Undefined if the peer cannot say. */
-  async #ask(peer: PeerId, request: MessageOf<'prepare'>, timeoutMs: number): Promise<boolean | undefined> {
+  /** Resolves to whether the peer's copies are complete, or to undefined if the request fails or is refused. */
+  async #requestPrepare(peer: PeerId, request: MessageOf<'prepare'>, timeoutMs: number): Promise<boolean | undefined> {
     const { client, topology } = this.#deps
     const reply = await client.ask(peer, request, { timeoutMs })
     if (reply.type === 'notPrimary') void topology.syncViewWith(peer)
     return reply.type === 'prepared' ? reply.isReady : undefined
   }
 
-  /** The replicas of the next table have all records and purges of which this member is primary. */
+  /** Whether the replicas of the next table have all records and purges of this member's partitions. */
   #isPrepared(): boolean {
     const { topology, self, partitionAt, allowsWeight } = this.#deps
     const isPrepared = (number: number): boolean =>
@@ -153,7 +163,10 @@ type Ranks = Pick<PartitionTable, 'ranks' | 'replicaAt' | 'rankOf'>
 
 const NOBODY: readonly Ranked[] = []
 
-/** Members that rank higher in the next table than in the present one. Each new table asks this for all own partitions. */
+/**
+ * The members that rank higher in the next table than in the current one. Runs for all own partitions at each new
+ * table.
+ */
 export function risersIn(next: Ranks, now: Ranks, partition: number): readonly Ranked[] {
   if (next === now) return NOBODY
   const risers: Ranked[] = []

@@ -1,6 +1,7 @@
 /**
- * Answers the primaries of other members. A new one asks for the state of the logs here, and fetches what it lacks. Then
- * it sends its changes, and this member follows.
+ * Handles the requests that other members send as primaries (replication.md P1, P3, P4). A new primary requests the
+ * state of the local logs (`ask`), and fetches the entries that it lacks (`fetch`). From then on it streams its changes
+ * (`follow`), which this member applies as a follower.
  */
 
 import type { PeerId } from '../base/ports/transport.ts'
@@ -24,49 +25,52 @@ export interface ReplicaHandlerDeps extends Pick<Context, 'clock' | 'server' | '
   readonly backupPressure: BackupPressure
   readonly dedupTable: DedupTable
   readonly sentTombstones: SentTombstones
-  readonly takeoverScheduler: Pick<TakeoverScheduler, 'heardEpoch' | 'lastEpochStamp'>
+  readonly takeoverScheduler: Pick<TakeoverScheduler, 'observeEpoch' | 'lastEpochStamp'>
   readonly partitionAt: (number: number) => Partition
 }
 
 export class ReplicaHandler {
   readonly #deps: ReplicaHandlerDeps
-  /** Requests of type `ask` that wait for `release`. Undefined if they need not wait. */
-  #askers: Set<() => void> | undefined
+  /** The `ask` requests that are pending until `release`. Undefined while requests are answered at once. */
+  #heldReplies: Set<() => void> | undefined
 
   constructor(deps: ReplicaHandlerDeps) {
     this.#deps = deps
     const { server } = deps
     server.handle('ask', (peer, request, respond) => {
-      const answer = (): void => respond(this.#asked(peer, request))
-      const askers = this.#askers
-      if (askers === undefined) answer()
-      else askers.add(answer)
-      return () => askers?.delete(answer)
+      const answer = (): void => respond(this.#handleAsk(peer, request))
+      const heldReplies = this.#heldReplies
+      if (heldReplies === undefined) answer()
+      else heldReplies.add(answer)
+      return () => heldReplies?.delete(answer)
     })
-    server.answer('fetch', (peer, request) => this.#fetched(peer, request))
+    server.answer('fetch', (peer, request) => this.#handleFetch(peer, request))
     server.answer('follow', (peer, { parts, tombstones }) => {
-      this.#deps.sentTombstones.heard(tombstones)
+      this.#deps.sentTombstones.merge(tombstones)
       return {
         type: 'followed',
-        receipts: parts.map(part => this.#follow(peer, part)),
+        receipts: parts.map(part => this.#applyPart(peer, part)),
         memoryIfFull: deps.backupPressure.memoryIfFull,
         lastEpoch: this.#deps.takeoverScheduler.lastEpochStamp,
-        tombstones: this.#deps.sentTombstones.answerTo(peer)
+        tombstones: this.#deps.sentTombstones.takeForReply(peer)
       }
     })
   }
 
-  /** Until `release`, no `ask` is answered. A primary would take the answer as complete, and the rest would be lost. */
+  /**
+   * Defers the replies to `ask` until `release`, while the logs are restored from files. A primary would take an
+   * earlier reply as complete, and the remaining records would be lost.
+   */
   hold(): void {
-    this.#askers = new Set()
+    this.#heldReplies = new Set()
   }
 
   release(): void {
-    const askers = this.#askers?.values()
-    this.#askers = undefined
-    // One in each turn, because each may bring all tombstones.
+    const heldReplies = this.#heldReplies?.values()
+    this.#heldReplies = undefined
+    // One reply per turn, because each may carry all range tombstones.
     const answerNext = (): void => {
-      const answer = askers?.next().value
+      const answer = heldReplies?.next().value
       if (answer === undefined) return
       answer()
       this.#deps.clock.defer(answerNext)
@@ -74,12 +78,13 @@ export class ReplicaHandler {
     answerNext()
   }
 
-  #follow(peer: PeerId, part: MessageOf<'follow'>['parts'][number]): Receipt {
+  #applyPart(peer: PeerId, part: MessageOf<'follow'>['parts'][number]): Receipt {
     const { store, stats } = this.#deps
     if (part.partition >= PARTITIONS) return 'refused'
-    // The primary takes this process for the one before it. The files would replace the records in this part.
-    if (this.#askers !== undefined) return 'behind'
-    this.#deps.takeoverScheduler.heardEpoch(part.epoch.stamp)
+    // The primary mistakes this process for its predecessor. The restore in progress would overwrite the part's
+    // records.
+    if (this.#heldReplies !== undefined) return 'behind'
+    this.#deps.takeoverScheduler.observeEpoch(part.epoch.stamp)
     if (isRelease(part)) stats.recordsHandedOverTotal += store.countOf(part.partition, 0)
     const whole = completed(part, store)
     if (whole === undefined) return 'behind'
@@ -89,23 +94,23 @@ export class ReplicaHandler {
   }
 
   /**
-   * The peer is the primary in this view too, and it asks all members that may have records. While many newcomers take their
-   * weight, hardly any two views are equal.
+   * Whether the peer is the primary in the local view too, and knows all members that may have records. Equal views are
+   * not required, because hardly any two views are equal while many newcomers take their weight.
    */
-  #isAgreed(peer: PeerId, { viewHash, processesHash, partitions }: MessageOf<'ask'>): boolean {
+  #agreesOnPrimary(peer: PeerId, { viewHash, processesHash, partitions }: MessageOf<'ask'>): boolean {
     const { topology } = this.#deps
     if (viewHash === topology.viewHash()) return true
     return processesHash === topology.processesHash() && partitions.every(number => topology.primaryOf(number) === peer)
   }
 
-  #asked(peer: PeerId, request: MessageOf<'ask'>): Reply {
-    if (!this.#isAgreed(peer, request)) return { type: 'notPrimary' }
+  #handleAsk(peer: PeerId, request: MessageOf<'ask'>): Reply {
+    if (!this.#agreesOnPrimary(peer, request)) return { type: 'notPrimary' }
     const { stamp, tombstones } = request
     const partitions = request.partitions.filter(number => number < PARTITIONS)
     const { dedupTable, topology } = this.#deps
-    this.#deps.sentTombstones.heard(tombstones)
+    this.#deps.sentTombstones.merge(tombstones)
     const epoch = { stamp, member: peer }
-    this.#deps.takeoverScheduler.heardEpoch(stamp)
+    this.#deps.takeoverScheduler.observeEpoch(stamp)
     const refused: number[] = []
     const states: MessageOf<'states'>['states'][number][] = []
     for (const number of partitions) {
@@ -121,11 +126,11 @@ export class ReplicaHandler {
       stall: request.isNew ? topology.losses.lastStall() : undefined,
       lastEpoch: this.#deps.takeoverScheduler.lastEpochStamp,
       writers: dedupTable.openNumbers(),
-      tombstones: this.#deps.sentTombstones.answerTo(peer)
+      tombstones: this.#deps.sentTombstones.takeForReply(peer)
     }
   }
 
-  #fetched(peer: PeerId, { stamp, partition: number, after, below, from, bytesMax }: MessageOf<'fetch'>): Reply {
+  #handleFetch(peer: PeerId, { stamp, partition: number, after, below, from, bytesMax }: MessageOf<'fetch'>): Reply {
     const partition = number < PARTITIONS ? this.#deps.partitionAt(number) : undefined
     const isCurrent = partition !== undefined && isSameEpoch(partition.promised, { stamp, member: peer })
     const page = isCurrent

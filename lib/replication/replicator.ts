@@ -1,15 +1,15 @@
 /**
- * The partitions of this member: who is primary of each, who follows, and which records are here. This file is the
- * entrance for other modules.
+ * Replicates the partitions of this member, and is the entry point for other modules. It owns one `Partition` state
+ * machine for each partition, feeds it with writes and topology changes, and connects it to the network and the store.
  *
- *   table, links ─▶ Takeovers ────┐               ┌─▶ Inquiries        asks other members what they have, and fetches it
- *   write ────────────────────────┼─▶ Partition ──┼─▶ FollowerStreams  one for each follower: changes, in order
- *   a primary ────▶ PeerRequests ─┤               ├─▶ WriteAcks        writes that wait for followers
- *   the store ────▶ Removals ─────┘               ├─▶ Syncing          calls that wait for the records of others
- *                                                 └─▶ StoreLog         records and write ids, by position
+ *   table, links ─▶ TakeoverScheduler ─┐               ┌─▶ LogFetcher       requests and fetches the logs of others
+ *   a write ───────────────────────────┼─▶ Partition ──┼─▶ FollowerStreams  sends each follower the changes, in order
+ *   a primary ────▶ ReplicaHandler ────┤               ├─▶ WriteAcks        writes that wait for followers
+ *   the store ────▶ PurgeTracker ──────┘               ├─▶ SyncWaiters      calls that wait for a syncing partition
+ *                                                      └─▶ StoreLog         records and write ids, by position
  *
- * `state/partition.ts` has the state machine, and decides everything. `PeriodicNotices` tells others what no change would tell.
- * `ShutdownFlush` brings the copies of others up to date if all members leave.
+ * All decisions are made in `state/partition.ts`. `PeriodicNotices` sends the notices that no replication traffic
+ * carries, and `ShutdownFlush` updates the copies of other members when all members leave together.
  */
 import { waitUntil } from '../base/async.ts'
 import type { LeaveResult, Rebalanced } from '../base/observe/stats.ts'
@@ -22,7 +22,7 @@ import type { PartitionChange } from '../cluster/topology/partition-map.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
 import { BackupPressure } from './backup-pressure.ts'
-import { answerBackupWaits } from './backup-waits.ts'
+import { handleBackupWaits } from './backup-waits.ts'
 import type { DedupTable } from './dedup-table.ts'
 import { FollowerStreams } from './follower-streams.ts'
 import { StoreLog } from './log.ts'
@@ -68,23 +68,26 @@ export interface ReplicatorDeps
 }
 
 export class Replicator {
-  /** A record of another member was taken in. */
+  /** A record from another member's log was merged into a local one. */
   readonly merged = new Signal<StoredRecord>()
-  /** A write has lost in a merge. `isApart`: both sides of a split have written the key. It may be told several times. */
+  /**
+   * A write lost a conflict in a merge. `isApart`: both sides of a split wrote the key. May be emitted more than once
+   * for the same write.
+   */
   readonly lost = new Signal<{ readonly record: StoredRecord; readonly isApart: boolean }>()
-  /** This member has stopped leading a partition, if only to take it over again. */
+  /** This member stopped leading a partition, even if only to take it over again. */
   readonly resigned = new Signal<number>()
   readonly rebalanced = new Signal<Rebalanced>()
-  /** The log of a partition has another entry, and this member is its primary. */
+  /** An entry was appended to a log of which this member is primary. */
   readonly logGrown = new Signal<StoredRecord>()
-  /** Records behind this position have left the log. It may grow again, and then does not show that. */
+  /** A log was truncated after this position. It may grow again, so its last position does not reveal the cut. */
   readonly cut = new Signal<{ readonly partition: number; readonly position: number }>()
   readonly purgeTracker: PurgeTracker
-  /** A member that reads its files holds these requests back. */
+  /** Lets persistence hold back the requests of new primaries while it reads the files. */
   readonly replicaHandler: Pick<ReplicaHandler, 'hold' | 'release'>
   readonly #deps: ReplicatorDeps
   readonly #partitions: Partition[]
-  /** The partitions that this member is primary of, or takes over. */
+  /** The partitions that this member is primary of, or is taking over. */
   readonly #own = new Set<Partition>()
   readonly #syncWaiters: SyncWaiters
   readonly #streams: FollowerStreams
@@ -108,11 +111,11 @@ export class Replicator {
     this.#takeoverScheduler = new TakeoverScheduler({ ...deps, partitionAt, syncing: this.#syncWaiters.partitions })
     this.#acks = new WriteAcks(deps)
     this.#rebalancer = new Rebalancer({ ...deps, partitionAt })
-    const pace = new RateLimiter(clock, deps.bytesPerSecond)
+    const rateLimiter = new RateLimiter(clock, deps.bytesPerSecond)
     const backupPressure = new BackupPressure(deps)
     const shared = {
       ...deps,
-      pace,
+      rateLimiter,
       backupPressure,
       sentTombstones: this.#sentTombstones,
       takeoverScheduler: this.#takeoverScheduler,
@@ -129,7 +132,7 @@ export class Replicator {
       ...shared,
       hasCallers: partition => this.#syncWaiters.hasCallers(partition),
       onContested: (partition, peer) => this.#takeoverScheduler.contested(partition, peer),
-      onEpoch: stamp => this.#takeoverScheduler.heardEpoch(stamp),
+      onEpoch: stamp => this.#takeoverScheduler.observeEpoch(stamp),
       onMoved: moved => this.rebalanced.emit(moved)
     })
     this.#log = new StoreLog({
@@ -162,14 +165,17 @@ export class Replicator {
       for (const number of partitions) if (number < PARTITIONS) this.#at(number).progressTracker.capacityFreed(peer)
     })
     this.replicaHandler = new ReplicaHandler(shared)
-    answerBackupWaits({ ...deps, partitionAt })
+    handleBackupWaits({ ...deps, partitionAt })
   }
 
   #at(number: number): Partition {
     return this.#partitions[number] as Partition
   }
 
-  /** The mesh clock has gone back. All values would seem older than an epoch from the future, and would not be merged. */
+  /**
+   * Begins a new epoch if the mesh clock was set back to before this member's start. Under an epoch from the future,
+   * all values would seem older than the epoch, and would not be merged.
+   */
   rewind(): void {
     const nowMs = this.#deps.meshClock.now()
     if (this.#startedMs <= nowMs) return
@@ -179,7 +185,7 @@ export class Replicator {
 
   start(): void {
     this.#startedMs = this.#deps.meshClock.now()
-    // Until it has joined, a member is primary of nothing. All records that it gets are copies.
+    // Until it has joined, a member is primary of nothing, so all records that it receives are copies.
     for (let partition = 0; partition < PARTITIONS; partition++) this.#deps.store.setRole(partition, false)
     this.#tick()
   }
@@ -193,26 +199,29 @@ export class Replicator {
 
   // ── for the primary of a key ──
 
-  /** A record of this primary has changed. */
+  /** Replicates a change that this member has applied as the primary. */
   changed(record: StoredRecord): void {
     this.logGrown.emit(record)
     this.#at(record.partition).changed(record)
   }
 
-  /** Another region has written the key too, without knowing this value. False if the cache cannot merge them. */
+  /** Merges a value that another region wrote concurrently. Returns false if the cache cannot merge the two. */
   mergeValues(own: StoredRecord, other: StoredRecord): boolean {
     const merged = this.#log.mergeValues(own, { position: 0, record: other, writes: [] })
     if (merged !== undefined) this.changed(merged)
     return merged !== undefined
   }
 
-  /** Calls `onEnd` when enough followers have the write, or after the timeout. Before that, it may call `onSlow`. */
+  /**
+   * Calls `onEnd` when enough followers have acknowledged the write, or at the timeout. If they are slow, it calls
+   * `onSlow` first.
+   */
   confirm(partition: number, write: WaitingWrite, timeoutMs: number, onEnd: OnEnd, onSlow: () => void): void {
     this.#acks.begin(this.#at(partition), write, timeoutMs, onEnd, onSlow)
-    this.#streams.hurry()
+    this.#streams.flushIfAwaited()
   }
 
-  /** Tells all data members of the range tombstones now. False if one of them has not answered in time. */
+  /** Sends the range tombstones to all data members now. Resolves to false if one does not acknowledge in time. */
   spreadTombstones(timeoutMs: number): Promise<boolean> {
     return this.#periodicNotices.spreadTombstones(timeoutMs)
   }
@@ -222,36 +231,39 @@ export class Replicator {
     return this.#syncWaiters.partitions.size > 0 && this.#syncWaiters.partitions.has(this.#at(partition))
   }
 
-  /** This member has begun its epoch, so its log counts. */
+  /** This member has begun its epoch, so its log is authoritative. */
   isTaken(partition: number): boolean {
     return this.#at(partition).role === 'primary'
   }
 
-  /** This member has the last changes of the previous primary too, so it can make changes. */
+  /** This member also has the last changes of the previous primary, so it may apply writes. */
   isCaughtUp(partition: number): boolean {
-    // Each write asks this. Nearly always, no partition is syncing.
+    // Fast path: this runs for every write, and usually no partition is syncing.
     return this.#syncWaiters.partitions.size === 0 ? this.isTaken(partition) : this.#at(partition).isCaughtUp
   }
 
-  /** Other members may have a newer record, and must be heard first. */
+  /** Another member may have a newer record of this key, so a read must wait until the partition has caught up. */
   mayBeOld({ partition }: StoredRecord): boolean {
-    // Each read asks this. Nearly always, no partition is syncing.
+    // Fast path: this runs for every read, and usually no partition is syncing.
     if (this.#syncWaiters.partitions.size === 0) return false
     const { isCaughtUp, mayAnswer } = this.#at(partition)
     return !isCaughtUp && !mayAnswer
   }
 
-  /** Calls `onEnd` when the partition is that far, or after the timeout. False if there is nothing to wait for. */
+  /**
+   * Calls `onEnd` when the partition reaches the state `until`, or at the timeout. Returns false, and never calls it,
+   * if the partition is not syncing.
+   */
   whenReady(number: number, until: Readiness, timeoutMs: number, onEnd: (isReady: boolean) => void): boolean {
     const partition = this.#at(number)
     if (!this.#syncWaiters.partitions.has(partition)) return false
     this.#syncWaiters.wait(partition, until, timeoutMs, onEnd)
-    this.#logFetcher.want(partition)
-    this.#takeoverScheduler.want(number)
+    this.#logFetcher.prioritize(partition)
+    this.#takeoverScheduler.prioritize(number)
     return true
   }
 
-  /** Only members that cannot be reached may have more records. */
+  /** The partition has caught up, and all members that have yet to report their logs are cut off. */
   awaitsOnlyCutOff(number: number): boolean {
     const { topology } = this.#deps
     const partition = this.#at(number)
@@ -269,7 +281,7 @@ export class Replicator {
     return this.#at(partition).log.state()
   }
 
-  /** This log was here when the process before this one exited. */
+  /** Installs the state of a log that was restored from the files of a previous process. */
   restored(partition: number, log: LogState): void {
     this.#at(partition).restored(log)
     this.#takeoverScheduler.restored(lastEpoch(log.history).stamp)
@@ -277,13 +289,15 @@ export class Replicator {
 
   // ── for reads of a backup ──
 
-  /** The copy may answer reads. Without the primary, a copy that lacks changes is better than a load. */
+  /**
+   * Whether the local copy may serve reads. If the primary has departed, even a copy that lags is better than a load.
+   */
   isCopyUsable(partition: number, hasPrimaryDeparted: boolean): boolean {
     const { role, isInSync, isHandedOver, isDoubted } = this.#at(partition)
     return !isDoubted && (hasPrimaryDeparted || role !== 'follower' || isInSync || isHandedOver)
   }
 
-  /** The records of the partition are at least as new as the stamp in the result. */
+  /** The version up to which the local copy is current. Infinity for a primary that has finished syncing. */
   copiedUpTo(number: number): number {
     const partition = this.#at(number)
     return partition.isComplete ? Number.POSITIVE_INFINITY : partition.log.stamp
@@ -292,8 +306,10 @@ export class Replicator {
   // ── tables, links and views ──
 
   /**
-   * Each loop over many partitions has a function of its own, and is skipped if there is nothing to do. V8 compiles a
-   * hot loop together with the function around it, and reads wait for that.
+   * Applies a new placement table: resigns the lost partitions, takes over the won ones, and updates the others.
+   *
+   * Loops over many partitions are in functions of their own, and are skipped if there is nothing to do. V8 compiles a
+   * hot loop together with the enclosing function, and reads would wait for that.
    */
   tableChanged(change: PartitionChange): void {
     const { before, after, joined, departed, lost, won } = change
@@ -301,16 +317,16 @@ export class Replicator {
     if (lost.length > 0) this.#resign(lost)
     const missing = before.ids.filter(id => !after.has(id))
     const silentMs = Math.max(0, ...missing.map(id => topology.sinceHeardMs(id)))
-    // Without a table, this member has heard of no others since it started.
+    // A member without a previous table has been apart from all others since it started.
     const apartFromMs = before.ids.length === 0 ? this.#startedMs : this.#deps.meshClock.now() - silentMs
     for (const id of departed) this.#streams.close(id)
-    // Partitions that are won now ask the new members anyway, so only the others must hear of them.
+    // A takeover queries the new members anyway, so only the partitions that were already here need `othersChanged`.
     const kept = [...this.#own]
     if (!before.has(self)) this.#markUnawaited(won)
     if (won.length > 0) this.#takeoverScheduler.win(won, apartFromMs, before.ids.length === 0)
-    this.#streams.rest(change)
+    this.#streams.delayCopies(change)
     const newcomers = joined.filter(id => id !== self)
-    // From now on, others may write to a member that has its weight.
+    // These members have just taken their weight, so they may accept writes from now on.
     const placed = after.ids.filter(id => !before.has(id))
     for (const partition of kept) partition.othersChanged(newcomers, departed, placed)
     this.#acks.changed()
@@ -327,14 +343,14 @@ export class Replicator {
       this.#takeoverScheduler.lose(number)
       this.#deps.store.setRole(number, false)
       partition.handOver(this.#deps.topology.primaryOf(number))
-      // It may have resigned before, when the next primary began its epoch.
+      // It may have resigned earlier, when the next primary began its epoch. Then `handOver` reports no progress.
       this.#progressed(partition)
     }
   }
 
   linkUp(peer: PeerId): void {
     this.#sentTombstones.forget(peer)
-    // The peer may be another process now, which lacks what is here.
+    // The peer may have restarted and lost its log, so copies that follow it no longer count as in sync.
     for (const partition of this.#partitions) if (partition.promised.member === peer) partition.isInSync = false
     const isJoining = this.#isJoining(peer)
     for (const partition of [...this.#own]) partition.progressTracker.linked(peer, isJoining)
@@ -357,8 +373,8 @@ export class Replicator {
   }
 
   /**
-   * Members were suspected, have refuted that, or have departed. No table tells of the departure of a member that has
-   * never had a place, and no link if there was none.
+   * Handles new suspicions, refutations and departures. If a departed member was never in the table and had no link,
+   * neither `tableChanged` nor `linkDown` reports it, so it is removed here.
    */
   viewChanged(departed: readonly PeerId[]): void {
     const { topology } = this.#deps
@@ -368,19 +384,19 @@ export class Replicator {
   }
 
   /**
-   * Other members have declared this one dead, and have taken over its partitions (membership.md M7). So it takes them over
-   * again. After a stall, its copies may be old too.
+   * Other members declared this one dead and took over its partitions, so it takes them over again in a new epoch
+   * (membership.md M7). After a stall, its copies may be outdated too.
    */
   declaredDead(hasStalled: boolean): void {
     const { topology, self } = this.#deps
     if (hasStalled) {
       for (const partition of this.#partitions) partition.isDoubted = true
-      this.#takeoverScheduler.woke()
+      this.#takeoverScheduler.stalled()
     }
     this.#takeoverScheduler.take(topology.table().partitionsOf(self))
   }
 
-  /** This member trusts its view again, so callers may go on. */
+  /** This member trusts its view again (membership.md M6), so waiting calls may continue. */
   certain(): void {
     for (const partition of this.#syncWaiters.awaited()) this.#progressed(partition)
   }
@@ -403,7 +419,7 @@ export class Replicator {
 
   // ── metrics and `leave` ──
 
-  /** Resolves when this member can have this weight and nobody lacks a copy, or at the deadline. */
+  /** Resolves when this member can take this weight without leaving a replica short of records, or at the deadline. */
   async prepare(weight: number, untilMs: number, hasReturned = false): Promise<void> {
     await this.#rebalancer.prepare(weight, untilMs, hasReturned)
     if (weight > 0 && this.#deps.store.size > 0) this.rebalanced.emit(this.held())
@@ -429,7 +445,7 @@ export class Replicator {
     const isLate = (peer: PeerId): boolean => this.#streams.isLate(peer)
     const lacksCopy = (number: number): boolean => {
       const { progressTracker, isUnread, isDoubted, isInSync } = this.#at(number)
-      // After a split, a stall or a start from files, the primary may not have fetched what is here.
+      // After a split, a stall or a restore from files, the primary may not have fetched the local records yet.
       return topology.isPrimaryOf(number) ? !progressTracker.isBackedUp(isLate) : isUnread || (isDoubted && !isInSync)
     }
     const hasOthers = topology.table().ids.length > 1
@@ -444,18 +460,19 @@ export class Replicator {
   }
 
   /**
-   * Waits until other members have all records of this one, or until the deadline. It takes up to `extraMs` more while
-   * one of them can be reached. Returns what has moved since `before`, and what has not.
+   * Waits until other members have all records of this one, or until the deadline. While a member of the next table is
+   * reachable, the deadline is extended by up to `extraMs`. Returns what has moved since `before`, and what remains.
    */
   async handOver(untilMs: number, extraMs: number, before: Rebalanced): Promise<LeaveResult> {
     const { store, clock, topology, self } = this.#deps
     this.#cancelTick()
     this.#tick()
-    // The next primaries must hear that this member has changed nothing that they lack.
-    // They also need the purges of its logs without records (replication.md P7).
+    // Even without records, this member stays until the next primaries have read its logs. They must learn that they
+    // lack none of its changes, and they need its purge marks (replication.md P7).
     const isAwaited = (): boolean =>
       this.#partitions.some(({ promised, isUnread, log }) => promised.member === self || (isUnread && !log.isEmpty))
-    // A newcomer may be about to take all partitions, and members behind a split may come back.
+    // This member is not alone if a newcomer is about to take all partitions, or if members that are cut off may
+    // return.
     const isAlone = (): boolean => topology.isDeserted() && topology.hasSuccessor() && !topology.losses.isAnyCutOff()
     // A successor that lacks these records would serve the old values in its files (replication.md P6).
     const isLate = (): boolean =>
@@ -464,7 +481,7 @@ export class Replicator {
     await waitUntil(clock, untilMs + extraMs, () => isDone() || isLate())
     const kept = this.held()
     const moved = (unit: keyof Rebalanced): number => Math.max(0, before[unit] - kept[unit])
-    // The last member has no one to hand its records to, so nothing counts as remaining.
+    // The last member has no successor for its records, so none of them count as remaining.
     const { partitions, records } = isAlone() ? { partitions: 0, records: 0 } : kept
     const remaining = { partitions, records }
     return { partitions: moved('partitions'), records: moved('records'), bytes: moved('bytes'), remaining }

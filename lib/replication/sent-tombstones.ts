@@ -1,9 +1,9 @@
 /**
- * The range and tag tombstones that each peer has received. A cache may have thousands, so each peer gets each one only
+ * Tracks which range and tag tombstones each peer has received. A cache may have thousands, so each one is sent only
  * once per link (deletes.md T5).
  *
- * Tombstones in a request count as received when the peer has answered. After a lost link it gets all of them again,
- * because it may be another process.
+ * Tombstones in a request count as received when the peer replies. After a lost link, all of them are sent again,
+ * because the peer may have restarted.
  */
 import type { PeerId } from '../base/ports/transport.ts'
 import type { RangeTombstone } from '../store/range-tombstones.ts'
@@ -11,13 +11,13 @@ import type { StoreLogDeps } from './log.ts'
 
 export interface TombstonesToSend {
   readonly tombstones: readonly RangeTombstone[]
-  /** The number of tombstones until now, for `sent`. */
+  /** The number of tombstones created so far. `sent` stores it as the peer's cursor. */
   readonly laid: number
 }
 
 export class SentTombstones {
   readonly #deps: Pick<StoreLogDeps, 'store' | 'meshClock'>
-  /** By peer: how many of the tombstones here it has received. */
+  /** For each peer, how many of the local tombstones it has received. */
   readonly #received = new Map<PeerId, number>()
 
   constructor(deps: Pick<StoreLogDeps, 'store' | 'meshClock'>) {
@@ -28,7 +28,7 @@ export class SentTombstones {
     return this.#deps.store.rangeTombstonesSince(this.#received.get(peer) ?? 0)
   }
 
-  /** Returns a function that tells whether a peer still lacks one of the tombstones that are here now. */
+  /** Returns a predicate: does a peer still lack one of the tombstones that exist now? */
   watch(): (peer: PeerId) => boolean {
     const { laid } = this.#deps.store.rangeTombstonesSince(Number.POSITIVE_INFINITY)
     return peer => (this.#received.get(peer) ?? 0) < laid && this.unsentTo(peer).tombstones.length > 0
@@ -38,14 +38,18 @@ export class SentTombstones {
     this.#received.set(peer, Math.max(laid, this.#received.get(peer) ?? 0))
   }
 
-  /** The tombstones for a reply. If it is lost with its link, the peer gets them again over the next one. */
-  answerTo(peer: PeerId): readonly RangeTombstone[] {
+  /**
+   * The tombstones to attach to a reply. They count as received at once: if the reply is lost with its link, they are
+   * sent again over the next one.
+   */
+  takeForReply(peer: PeerId): readonly RangeTombstone[] {
     const unsent = this.unsentTo(peer)
     this.sent(peer, unsent)
     return unsent.tombstones
   }
 
-  heard(tombstones: readonly RangeTombstone[]): void {
+  /** Applies the tombstones that a peer has sent. */
+  merge(tombstones: readonly RangeTombstone[]): void {
     if (tombstones.length > 0) this.#deps.store.mergeRangeTombstones(tombstones, this.#deps.meshClock.now())
   }
 

@@ -1,12 +1,14 @@
 /**
- * The last changes of this member, when all data members have resigned (replication.md P6).
+ * Sends the last changes of this member to its peers when all data members leave together (replication.md P6).
  *
- * A primary stops sending when it resigns, because the next primary fetches the rest. Here there is none yet. But another
- * member may outlast this one, and hand its copies to a late successor. So these copies must not stay behind.
+ * Normally a primary stops sending when it resigns, and the next primary fetches the rest. In a full shutdown there is
+ * no next primary yet. But a peer may outlive this member and hand its copies to a late successor, so those copies must
+ * be up to date.
  *
- *   ask for the states of the logs ─▶ one part for each log that is behind ─▶ this member may exit
+ *   request the states of the logs ─▶ send one part for each log that is behind ─▶ this member may exit
  *
- * The question has an epoch that never begins. It only keeps others from changing a log between its state and its part.
+ * The request carries an epoch that never begins. It only fences the peer's logs, so that they do not change between
+ * the reply and the part.
  */
 import { pause } from '../base/async.ts'
 import type { PeerId } from '../base/ports/transport.ts'
@@ -25,7 +27,7 @@ const RETRY_MS = 20
 
 export interface ShutdownFlushDeps extends Pick<Context, 'self' | 'clock' | 'meshClock' | 'client' | 'topology'> {
   readonly partitions: readonly Partition[]
-  readonly takeoverScheduler: Pick<TakeoverScheduler, 'heardEpoch' | 'nextEpoch'>
+  readonly takeoverScheduler: Pick<TakeoverScheduler, 'observeEpoch' | 'nextEpoch'>
   readonly sentTombstones: SentTombstones
 }
 
@@ -37,7 +39,9 @@ export class ShutdownFlush {
     this.#deps = deps
   }
 
-  /** Only suspects may still lack them. A peer without a link is awaited, because a broken link is soon back. */
+  /**
+   * All peers but suspects have the last changes. A peer without a link is awaited too, since links are soon restored.
+   */
   get areSent(): boolean {
     return this.#receivers().every(id => this.#peers.get(id) !== 'sending' || this.#deps.topology.isSuspect(id))
   }
@@ -46,7 +50,7 @@ export class ShutdownFlush {
     for (const peer of this.#receivers()) if (!this.#peers.has(peer)) void this.#sendTo(peer)
   }
 
-  /** There are none while a member has partitions, or will have some. */
+  /** The peers to flush to. There are none while any member has partitions, or is about to take some. */
   #receivers(): PeerId[] {
     const { topology, self } = this.#deps
     return topology.isLeaving() && topology.isDeserted() ? topology.holders().filter(id => id !== self) : []
@@ -54,8 +58,13 @@ export class ShutdownFlush {
 
   async #sendTo(peer: PeerId): Promise<void> {
     this.#peers.set(peer, 'sending')
-    for (; this.#receivers().includes(peer); await pause(this.#deps.clock, RETRY_MS))
-      if (await this.#tryToSend(peer)) return void this.#peers.set(peer, 'sent')
+    while (this.#receivers().includes(peer)) {
+      if (await this.#tryToSend(peer)) {
+        this.#peers.set(peer, 'sent')
+        return
+      }
+      await pause(this.#deps.clock, RETRY_MS)
+    }
     this.#peers.delete(peer)
   }
 
@@ -70,8 +79,8 @@ export class ShutdownFlush {
     const reply = await this.#call(peer, request)
     if (reply.type === 'notPrimary') await topology.syncViewWith(peer)
     if (reply.type !== 'states') return false
-    takeoverScheduler.heardEpoch(reply.lastEpoch)
-    sentTombstones.heard(reply.tombstones)
+    takeoverScheduler.observeEpoch(reply.lastEpoch)
+    sentTombstones.merge(reply.tombstones)
     for (const parts of this.#batchesFor(reply, epoch)) {
       const answer = await this.#call(peer, { type: 'follow', parts, tombstones: [] })
       if (answer.type !== 'followed' || answer.receipts.includes('refused')) return false
@@ -79,9 +88,10 @@ export class ShutdownFlush {
     return reply.refused.length === 0
   }
 
-  /** Each batch is read from the logs when the one before it has arrived. */
+  /** Lazy, so that each batch is read from the logs only when the previous one has been acknowledged. */
   *#batchesFor({ states }: MessageOf<'states'>, epoch: Epoch): Generator<GrownPart[]> {
-    let [parts, bytes]: [GrownPart[], number] = [[], 0]
+    let parts: GrownPart[] = []
+    let bytes = 0
     for (const state of states) {
       const part = this.#deps.partitions[state.partition]?.log.lastPartFor(state, epoch, BATCH_BYTES_MAX)
       if (part === undefined) continue

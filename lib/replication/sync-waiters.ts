@@ -1,8 +1,8 @@
-/** The partitions of this primary that may lack records of other members, and the callers that wait for them. */
+/** Tracks which partitions of this primary are syncing, and the calls that wait for them (replication.md P3). */
 import type { Context } from '../cluster/topology/context.ts'
 import type { Partition } from './state/partition.ts'
 
-/** `caughtUp`: the partition can be read and changed. `complete`: it has all records of other members too. */
+/** `caughtUp`: the partition serves reads and writes. `complete`: the logs of all other members are merged too. */
 export type Readiness = 'caughtUp' | 'complete'
 
 interface Wait {
@@ -23,7 +23,7 @@ export class SyncWaiters {
     return this.#waits.has(partition)
   }
 
-  /** The partitions for which callers wait. */
+  /** The partitions with waiting calls. */
   awaited(): Partition[] {
     return [...this.#waits.keys()]
   }
@@ -47,13 +47,13 @@ export class SyncWaiters {
     else this.partitions.add(partition)
   }
 
-  /** Completes the waits for which the partition is far enough. */
+  /** Completes the waits whose state the partition has reached. */
   wake(partition: Partition): void {
     const waits = this.#waits.get(partition)
-    // After a stall, another member may be primary, and this one has not heard of it yet.
+    // After a stall, the view may be outdated, and another member may be primary by now (membership.md M6).
     if (waits === undefined || !this.#deps.topology.isCertain()) return
-    const isOver = !this.partitions.has(partition)
-    for (const { until, end } of waits) if (isOver || (until === 'caughtUp' && partition.isCaughtUp)) end(true)
+    const isSynced = !this.partitions.has(partition)
+    for (const { until, end } of waits) if (isSynced || (until === 'caughtUp' && partition.isCaughtUp)) end(true)
     if (waits.size === 0) this.#waits.delete(partition)
   }
 }

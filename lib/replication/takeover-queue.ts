@@ -1,49 +1,52 @@
 /**
  * Spreads a large takeover over several turns (replication.md P3).
  *
- * A new primary asks each other member about each of its partitions, and decides when the last answer comes. For the 1,365
- * partitions of a third member, that would be one long turn, and the reads of all of them would wait for its end. So the
- * partitions are taken in slices. A partition for which a caller waits does not wait itself.
+ * A new primary requests the log state of each partition from every other member, and processes the partition when the
+ * last reply arrives. For the 1,365 partitions of a third member, that would be one long turn, which blocks the reads
+ * of all of them. Partitions are therefore taken in slices. One on which a call is blocked skips the queue.
  *
- * A slice with many questions is followed by a longer pause. That serves a start of many members at once:
+ * The pause after a slice grows with its number of queries. That helps when many members start at once:
  *
  *   1. 300 members are about to take their weight. This one is the first, so it gets all partitions.
- *   2. It would ask 1.2 million questions.
+ *   2. Taking them would need 1.2 million queries.
  *   3. A moment later the others have their weight too, and this member keeps 14 partitions.
  *
- * So most partitions wait here, and are lost again before their turn comes.
+ * With the pauses, most partitions are reassigned while they are still queued, and cause no queries.
  */
 
 import type { Cancel, Clock } from '../base/ports/runtime.ts'
 import { PARTITIONS } from '../cluster/placement/hash.ts'
 
-/** A slice takes some milliseconds, even in a new process. A question is one partition at one member. */
+/** The limits keep a slice to a few milliseconds, even in a new process. A query is one partition at one member. */
 const PARTITIONS_PER_SLICE_MAX = 128
-const QUESTIONS_PER_SLICE_MAX = 16_384
-const QUESTIONS_PER_MS = 80
+const QUERIES_PER_SLICE_MAX = 16_384
+const QUERIES_PER_MS = 80
 const PAUSE_MS_MIN = 10
 
 type Take = (partitions: readonly number[]) => void
 
 export interface TakeoverQueueDeps {
   readonly clock: Pick<Clock, 'after' | 'defer'>
-  /** The number of members that a new primary has to ask. */
+  /** The number of members that a new primary has to query. */
   readonly countOthers: () => number
-  /** Members are about to answer the questions about this partition. */
-  readonly isAsking: (partition: number) => boolean
+  /** Whether replies about this partition are pending, and expected soon. */
+  readonly isAwaitingReplies: (partition: number) => boolean
 }
 
 export class TakeoverQueue {
   readonly #deps: TakeoverQueueDeps
   readonly #waiting = new Map<number, Take>()
-  readonly #wanted = new Set<number>()
+  readonly #urgent = new Set<number>()
   #cancelSlice: Cancel = () => {}
 
   constructor(deps: TakeoverQueueDeps) {
     this.#deps = deps
   }
 
-  /** The partitions that this member will have after all joins are `kept`. The others wait, unless all fit into a slice. */
+  /**
+   * Takes the first slice now, and queues the rest. `kept` are the partitions that this member will still have after
+   * all pending joins. The `passing` ones are all queued, unless both lists fit into one slice.
+   */
   add(kept: readonly number[], passing: readonly number[], take: Take): void {
     const all = kept.concat(passing)
     const size = this.#sliceSize()
@@ -51,23 +54,23 @@ export class TakeoverQueue {
     for (const partition of all.slice(count)) this.#waiting.set(partition, take)
     const first = all.slice(0, count)
     take(first)
-    this.#sliceAfter(first)
+    this.#scheduleSliceAfter(first)
   }
 
   has(partition: number): boolean {
     return this.#waiting.has(partition)
   }
 
-  /** The partition is taken, or has another primary. */
+  /** Dequeues a partition that has been taken, or has another primary now. */
   remove(partition: number): void {
     this.#waiting.delete(partition)
   }
 
-  /** A caller waits for this partition, so it is taken at the end of this turn. */
-  want(partition: number): void {
+  /** Takes a queued partition at the end of this turn, because a call is blocked on it. */
+  prioritize(partition: number): void {
     if (!this.#waiting.has(partition)) return
-    if (this.#wanted.size === 0) this.#deps.clock.defer(() => this.#takeWanted())
-    this.#wanted.add(partition)
+    if (this.#urgent.size === 0) this.#deps.clock.defer(() => this.#takeUrgent())
+    this.#urgent.add(partition)
   }
 
   stop(): void {
@@ -75,23 +78,26 @@ export class TakeoverQueue {
     this.#waiting.clear()
   }
 
-  #takeWanted(): void {
-    const wanted = [...this.#wanted]
-    this.#wanted.clear()
-    this.#takeNow(wanted)
+  #takeUrgent(): void {
+    const urgent = [...this.#urgent]
+    this.#urgent.clear()
+    this.#takeNow(urgent)
   }
 
-  /** Questions are cheap, and answers are not. If the next slice did not wait for them, they would pile up before reads. */
-  #sliceAfter(last: readonly number[]): void {
-    const { clock, countOthers, isAsking } = this.#deps
+  /**
+   * Schedules the next slice, for when the replies to the `last` one have arrived. Requests are cheap to send, but
+   * replies are costly to process, and would otherwise pile up ahead of reads.
+   */
+  #scheduleSliceAfter(last: readonly number[]): void {
+    const { clock, countOthers, isAwaitingReplies } = this.#deps
     this.#cancelSlice()
     if (this.#waiting.size === 0) return
-    const pauseMs = Math.max(PAUSE_MS_MIN, (this.#sliceSize() * countOthers()) / QUESTIONS_PER_MS)
+    const pauseMs = Math.max(PAUSE_MS_MIN, (this.#sliceSize() * countOthers()) / QUERIES_PER_MS)
     this.#cancelSlice = clock.after(pauseMs, () => {
-      if (last.some(isAsking)) return this.#sliceAfter(last)
+      if (last.some(isAwaitingReplies)) return this.#scheduleSliceAfter(last)
       const next = [...this.#waiting.keys()].slice(0, this.#sliceSize())
       this.#takeNow(next)
-      this.#sliceAfter(next)
+      this.#scheduleSliceAfter(next)
     })
   }
 
@@ -105,9 +111,9 @@ export class TakeoverQueue {
     }
   }
 
-  /** A member that is alone asks nobody, and has nothing to decide. */
+  /** A member that is alone has nobody to query and no logs to compare, so it takes all partitions at once. */
   #sliceSize(): number {
     const others = this.#deps.countOthers()
-    return others < 1 ? PARTITIONS : Math.min(PARTITIONS_PER_SLICE_MAX, Math.ceil(QUESTIONS_PER_SLICE_MAX / others))
+    return others < 1 ? PARTITIONS : Math.min(PARTITIONS_PER_SLICE_MAX, Math.ceil(QUERIES_PER_SLICE_MAX / others))
   }
 }

@@ -1,6 +1,6 @@
 /**
- * When this member takes partitions over, and with which epoch. `state/partition.ts` has the steps of one takeover, and
- * `takeover-queue.ts` spreads many of them over time.
+ * Decides when this member takes partitions over, and with which epoch (replication.md P1, P3). The steps of a single
+ * takeover are in `state/partition.ts`, and `takeover-queue.ts` spreads a large one over time.
  */
 import type { PeerId } from '../base/ports/transport.ts'
 import type { Context } from '../cluster/topology/context.ts'
@@ -11,11 +11,12 @@ import type { Partition } from './state/partition.ts'
 import { TakeoverQueue } from './takeover-queue.ts'
 
 /**
- * A new primary begins without the members that have not answered by then, except for the previous primary. It waits in
- * parts, each in a turn of its own. So a process that was blocked has still most of the time to read the answers.
+ * How long a new primary waits for replies before it begins without the silent members, except for the previous
+ * primary. The wait is a chain of short timers, so a process whose event loop was blocked still has most of the time
+ * left to read the replies.
  */
 const SILENT_MS = 250
-const SILENT_PARTS = 5
+const SILENT_STEPS = 5
 const RETAKE_MS = 10
 
 export interface TakeoverSchedulerDeps extends Pick<Context, 'self' | 'clock' | 'meshClock' | 'topology'> {
@@ -26,12 +27,12 @@ export interface TakeoverSchedulerDeps extends Pick<Context, 'self' | 'clock' | 
 }
 
 export class TakeoverScheduler {
-  /** The highest stamp of an epoch that this member has heard of. */
+  /** The highest epoch stamp that this member has seen. */
   lastEpochStamp = 0
   readonly #deps: TakeoverSchedulerDeps
   readonly #queue: TakeoverQueue
-  /** This member is back from its files or from a stall, and has not heard all others since. */
-  #isBack = false
+  /** This member was restored from files or has stalled, and has not finished syncing since. */
+  #isReturning = false
   #isRetakeDue = false
   #isStopped = false
 
@@ -40,7 +41,7 @@ export class TakeoverScheduler {
     this.#queue = new TakeoverQueue({
       clock: deps.clock,
       countOthers: () => deps.topology.members().length - 1,
-      isAsking: number => this.#isAsking(deps.partitionAt(number))
+      isAwaitingReplies: number => this.#isAwaitingReplies(deps.partitionAt(number))
     })
   }
 
@@ -49,26 +50,27 @@ export class TakeoverScheduler {
     this.#queue.stop()
   }
 
-  /** A caller waits for this partition. */
-  want(number: number): void {
-    this.#queue.want(number)
+  /** Lets a partition skip the queue, because a call is blocked on it. */
+  prioritize(number: number): void {
+    this.#queue.prioritize(number)
   }
 
-  /** Another member is first in rank now. */
+  /** Cancels a queued takeover, because another member is first in rank now. */
   lose(number: number): void {
     this.#queue.remove(number)
   }
 
-  /** The partitions are new here. Some of them may have to wait for their turn. */
+  /** Takes over the partitions that a new table assigns to this member. Some of them may be queued. */
   win(won: readonly number[], apartFromMs: number, isFirst: boolean): void {
     const { topology, self, partitionAt, store } = this.#deps
-    // After a restart, a full member has only copies. It would drop a partition that waits, and so would its full backup.
-    // Other partitions stay copies until their turn, because their previous primary may still send changes.
+    // After a restart, all records of a member count as copies. If it is full, it would drop a queued partition, and so
+    // would its full backup, so these partitions get their role at once. The others remain copies while they are
+    // queued, because their previous primary may still send changes.
     for (const number of won) if (partitionAt(number).isDoubted) store.setRole(number, true)
     const next = topology.nextTable()
     const kept = won.filter(number => next.primary(number) === self)
     const passing = kept.length === won.length ? [] : won.filter(number => next.primary(number) !== self)
-    // Questions share a message only if their partitions have one epoch. So all slices get the same.
+    // Requests share a message only if their partitions have the same epoch, so all slices use one.
     let epoch = this.nextEpoch(apartFromMs)
     this.#queue.add(kept, passing, numbers => {
       const isOutdated = numbers.some(number => !isBefore(partitionAt(number).promised, epoch))
@@ -79,7 +81,7 @@ export class TakeoverScheduler {
     for (const number of won) if (this.#queue.has(number)) partitionAt(number).postpone(others)
   }
 
-  /** Begins another epoch in these partitions now. */
+  /** Takes these partitions over in a new epoch now, bypassing the queue. */
   take(numbers: readonly number[]): void {
     this.#begin(numbers, this.nextEpoch(this.#deps.meshClock.now()), this.#othersWithRecords(false))
   }
@@ -91,25 +93,31 @@ export class TakeoverScheduler {
       store.setRole(number, true)
       partitionAt(number).take(epoch, others)
     }
-    if (others.length > 0) this.#goOnAfter(SILENT_PARTS, numbers.map(partitionAt), epoch)
+    if (others.length > 0) this.#proceedAfter(SILENT_STEPS, numbers.map(partitionAt), epoch)
   }
 
-  /** Begins the epoch without the members that are still silent after so many parts of the wait. */
-  #goOnAfter(parts: number, partitions: readonly Partition[], epoch: NewEpoch): void {
-    this.#deps.clock.after(SILENT_MS / SILENT_PARTS, () => {
-      if (parts > 1) return this.#goOnAfter(parts - 1, partitions, epoch)
+  /**
+   * After `steps` timers, begins the epoch without the members that are still silent. Partitions that have to wait
+   * longer are checked again at each further step.
+   */
+  #proceedAfter(steps: number, partitions: readonly Partition[], epoch: NewEpoch): void {
+    this.#deps.clock.after(SILENT_MS / SILENT_STEPS, () => {
+      if (steps > 1) return this.#proceedAfter(steps - 1, partitions, epoch)
       const waiting: Partition[] = []
       for (const partition of partitions) {
         if (!isSameEpoch(partition.promised, epoch)) continue
         if (!this.#awaitsPreviousPrimary(partition) && !this.#awaitsNewerLog(partition)) partition.otherLogs.choose()
-        // A member whose log is copied now may lose its link. Then it is silent again.
+        // Keep checking: the member whose log is being copied may lose its link, and then counts as silent again.
         if (partition.role === 'taking' && !this.#isStopped) waiting.push(partition)
       }
-      if (waiting.length > 0) this.#goOnAfter(1, waiting, epoch)
+      if (waiting.length > 0) this.#proceedAfter(1, waiting, epoch)
     })
   }
 
-  /** A blocked primary has confirmed writes that no other member has yet. Without them, reads would go back in time. */
+  /**
+   * A previous primary whose event loop is blocked may have acknowledged writes that no other member has yet. Beginning
+   * without them would make reads go back in time.
+   */
   #awaitsPreviousPrimary({ number, role, progressTracker, otherLogs }: Partition): boolean {
     const { topology } = this.#deps
     const previous = otherLogs.previousPrimary
@@ -118,19 +126,19 @@ export class TakeoverScheduler {
   }
 
   /**
-   * A log from files or from before a stall does not name the member that has led the partition since. So any member may
-   * have newer records, and each one must answer or be declared dead (replication.md P3). A member without files may copy such
-   * a log while the members of the previous mesh leave, so it waits for those (persistence.md D3).
+   * A log from files or from before a stall does not show who has led the partition since. Any member may then have
+   * newer records, so each must reply or be declared dead (replication.md P3). A member without files may copy such a
+   * log while the members of the previous mesh are leaving, so it waits for those (persistence.md D3).
    */
   #awaitsNewerLog({ isDoubted, progressTracker }: Partition): boolean {
     const { awaited } = progressTracker
     return (
-      (isDoubted && this.#isBack && awaited.some(id => this.mayHaveLed(id))) ||
+      (isDoubted && this.#isReturning && awaited.some(id => this.mayHaveLed(id))) ||
       awaited.some(id => this.#isOfPreviousMesh(id))
     )
   }
 
-  /** Members without keys are asked too when a mesh starts, but they have never been primary. */
+  /** When a mesh starts, members without partitions are queried too, but they have never been primary. */
   mayHaveLed(peer: PeerId): boolean {
     return this.#deps.topology.holders().includes(peer)
   }
@@ -141,13 +149,18 @@ export class TakeoverScheduler {
     return record?.status === 'leaving' && record.servesSinceMs < topology.servesSinceMs() && !topology.isCutOff(peer)
   }
 
-  /** A silent member does not count, because it would hold up each slice for `SILENT_MS`. */
-  #isAsking({ role, progressTracker }: Partition): boolean {
+  /**
+   * Replies are pending, and all from healthy members. Waiting for a silent one would delay each slice by `SILENT_MS`.
+   */
+  #isAwaitingReplies({ role, progressTracker }: Partition): boolean {
     const { awaited } = progressTracker
     return role === 'taking' && awaited.length > 0 && awaited.every(id => this.#deps.topology.isHealthy(id))
   }
 
-  /** It is above all epochs that this member has heard of. A newcomer may have begun one with a clock that runs ahead. */
+  /**
+   * Returns an epoch above all that this member has seen. The clock alone is not enough, because a newcomer may have
+   * begun an epoch with a clock that runs ahead.
+   */
   nextEpoch(apartFromMs: number): NewEpoch {
     const { meshClock, self } = this.#deps
     this.lastEpochStamp = Math.max(this.lastEpochStamp + 1, Math.ceil(stampOf(meshClock.now())))
@@ -161,27 +174,30 @@ export class TakeoverScheduler {
     return ids.filter(id => id !== self)
   }
 
-  /** A log with this last epoch has come back from the files. */
+  /** A log was restored from the files. `stamp` is that of its last epoch. */
   restored(stamp: number): void {
-    this.#isBack = true
-    this.heardEpoch(stamp)
+    this.#isReturning = true
+    this.observeEpoch(stamp)
   }
 
-  /** The others have gone on without this member while it was stalled. */
-  woke(): void {
-    this.#isBack = true
+  /** This member has stalled, and the others have continued without it. */
+  stalled(): void {
+    this.#isReturning = true
   }
 
-  /** This member has partitions, and all of them are complete. Its absence makes no later takeover wait. */
+  /** All partitions of this member have finished syncing, so later takeovers need not wait for its earlier absence. */
   completed(): void {
-    this.#isBack = false
+    this.#isReturning = false
   }
 
-  heardEpoch(stamp: number): void {
+  observeEpoch(stamp: number): void {
     this.lastEpochStamp = Math.max(stamp, this.lastEpochStamp)
   }
 
-  /** The peer has refused the epoch of this member. */
+  /**
+   * The peer has refused this member's epoch. Resigns, syncs the view, and retries if this member is still first in
+   * rank.
+   */
   contested(partition: Partition, peer: PeerId): void {
     partition.resign()
     void this.#deps.topology.syncViewWith(peer).then(() => this.#retakeSoon())
@@ -196,13 +212,13 @@ export class TakeoverScheduler {
     })
   }
 
-  /** This member is first in rank, and another one has had a higher epoch. */
+  /** Takes over again the partitions in which this member is first in rank, but has resigned to a higher epoch. */
   retake(): void {
     if (this.#isStopped) return
-    const given = [...this.#deps.syncing]
+    const resigned = [...this.#deps.syncing]
       .filter(({ number, role }) => role === 'follower' && !this.#queue.has(number))
       .map(({ number }) => number)
       .sort((a, b) => a - b)
-    if (given.length > 0) this.take(given)
+    if (resigned.length > 0) this.take(resigned)
   }
 }

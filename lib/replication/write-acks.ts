@@ -1,12 +1,12 @@
 /**
- * Writes that wait until enough followers have them (replication.md P4).
+ * Tracks the writes that wait for acknowledgements from followers (replication.md P4).
  *
- *   write ─▶ the first k followers hold its position ─▶ done
- *               ├─ deadline, or too little capacity ─▶ failed, with the number of followers that have it
- *               ├─ this member is no longer primary ─▶ moved: the caller asks the next one whether the write has lasted
- *               └─ others went on without this member, and have written the key ─▶ overtaken
+ *   write ─▶ the first k followers acknowledge its position ─▶ done
+ *               ├─ timeout, or too few followers have capacity ─▶ failed, with the number of followers that have it
+ *               ├─ this member is no longer primary ─▶ moved: the caller retries at the next primary, with the same id
+ *               └─ a merge replaces the record with one written by another primary ─▶ overtaken
  *
- * A write that waits for all followers passes over suspected ones. Otherwise each dead one would make deletes fail.
+ * A write that waits for all followers skips suspected ones. Otherwise every dead member would make deletes fail.
  */
 import { HighChurnMap } from '../base/high-churn-map.ts'
 import type { Stats } from '../base/observe/stats.ts'
@@ -19,7 +19,7 @@ import type { Topology } from '../cluster/topology/topology.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { Partition } from './state/partition.ts'
 
-/** Followers nearly always answer within this time. So all writes share one timer. */
+/** The first deadline of a write. Followers nearly always acknowledge before it, so all writes share one timer. */
 const SLOW_MS = 50
 const WAITING_MAX = 65_536
 
@@ -27,7 +27,7 @@ export type Confirmed =
   | { readonly end: 'done' | 'moved' | 'overtaken' }
   | { readonly end: 'failed'; readonly acked: number; readonly wanted: number; readonly missing: readonly PeerId[] }
 
-/** A write of a key that was just made. */
+/** A write that the primary has just applied. */
 export interface WaitingWrite {
   readonly namespace: string
   readonly key: string
@@ -41,20 +41,20 @@ export type OnEnd = (confirmed: Confirmed) => void
 class AckWait extends DeadlineEntry {
   readonly write: WaitingWrite
   readonly partition: Partition
-  /** The time that is left after the first deadline. With 0, the next deadline is the last. */
-  restMs: number
-  /** This member has heard too few others meanwhile (`minMembers`). */
+  /** The time that remains after the first deadline. If it is 0, the pending deadline is the final one. */
+  remainingMs: number
+  /** At some point during the wait, this member was in contact with fewer than `minMembers` members. */
   wasCutOff = false
   /** Its place in the order of arrival. */
   number = 0
   readonly onSlow: () => void
   readonly onEnd: OnEnd
 
-  constructor(write: WaitingWrite, partition: Partition, restMs: number, onEnd: OnEnd, onSlow: () => void) {
+  constructor(write: WaitingWrite, partition: Partition, remainingMs: number, onEnd: OnEnd, onSlow: () => void) {
     super()
     this.write = write
     this.partition = partition
-    this.restMs = restMs
+    this.remainingMs = remainingMs
     this.onEnd = onEnd
     this.onSlow = onSlow
   }
@@ -74,7 +74,10 @@ export interface WriteAcksDeps {
 export class WriteAcks {
   readonly #deps: WriteAcksDeps
   readonly #deadlines: DeadlineQueue<AckWait>
-  /** The writes of one kind need the same followers. So those of a partition complete in order. */
+  /**
+   * Writes grouped by `backups` and `backupAcks`. Those of one kind and partition need the same followers, so they
+   * complete in order.
+   */
   readonly #kinds: Kind[] = []
   #arrivals = 0
 
@@ -83,12 +86,12 @@ export class WriteAcks {
     this.#deadlines = new DeadlineQueue(deps.clock, wait => this.#deadlineReached(wait))
   }
 
-  /** A caller waits for followers. */
+  /** At least one write is waiting for acknowledgements. */
   get isAwaited(): boolean {
     return this.#deadlines.size > 0
   }
 
-  /** A write that waits in this partition needs this follower. */
+  /** Whether a pending write of this partition needs this follower. */
   needs(partition: Partition, peer: PeerId): boolean {
     const { topology } = this.#deps
     return this.#kinds.some(
@@ -97,42 +100,45 @@ export class WriteAcks {
     )
   }
 
-  /** `onSlow` is called if the followers have not answered within `SLOW_MS`. */
+  /** Starts the wait of a write. `onSlow` is called if the followers have not acknowledged it within `SLOW_MS`. */
   begin(partition: Partition, write: WaitingWrite, timeoutMs: number, onEnd: OnEnd, onSlow: () => void): void {
     const wait = new AckWait(write, partition, Math.max(0, timeoutMs - SLOW_MS), onEnd, onSlow)
     if (this.#deadlines.size >= WAITING_MAX) return this.#end(wait, 'failed')
     this.#deadlines.set(wait, Math.min(timeoutMs, SLOW_MS))
-    wait.number = ++this.#arrivals
+    this.#arrivals++
+    wait.number = this.#arrivals
     const { byPartition } = this.#kindOf(write)
     const waits = byPartition.get(partition) ?? new Set()
-    byPartition.set(partition, waits.add(wait))
+    waits.add(wait)
+    byPartition.set(partition, waits)
     this.#check(wait)
   }
 
-  /** The partition has heard of followers, or has another role. */
+  /** Checks the pending writes of a partition, after an acknowledgement or a change of its role or its followers. */
   progressed(partition: Partition): void {
     if (partition.role !== 'primary') return this.#endAll(partition, 'moved', () => true)
     for (const { byPartition } of this.#kinds)
       for (const wait of byPartition.get(partition) ?? []) {
         this.#check(wait)
-        // Thousands of writes may wait for a silent follower, while another one answers all the time.
+        // Stop at the first write that is still pending. Thousands may be waiting for a silent follower, while another
+        // follower triggers this check with each acknowledgement.
         if (wait.queue !== undefined && !wait.wasCutOff) break
       }
   }
 
-  /** Suspicions have changed. */
+  /** Checks all pending writes, after a change of the table, the links or the suspicions. */
   changed(): void {
     for (const { byPartition } of this.#kinds) for (const partition of byPartition.keys()) this.progressed(partition)
   }
 
-  /** The record of another member has taken the place of this one. */
+  /** Ends the pending writes of a record that a merge has replaced with that of another member. */
   replaced(partition: Partition, { namespace, key }: StoredRecord): void {
     this.#endAll(partition, 'overtaken', ({ write }) => write.key === key && write.namespace === namespace)
   }
 
-  /** These writes may be made again, so they keep their order. */
-  #endAll(partition: Partition, end: 'moved' | 'overtaken', isMeant: (wait: AckWait) => boolean): void {
-    const waits = this.#kinds.flatMap(({ byPartition }) => [...(byPartition.get(partition) ?? [])].filter(isMeant))
+  /** Ends the matching waits in order of arrival, because their writes may be retried and must keep their order. */
+  #endAll(partition: Partition, end: 'moved' | 'overtaken', matches: (wait: AckWait) => boolean): void {
+    const waits = this.#kinds.flatMap(({ byPartition }) => [...(byPartition.get(partition) ?? [])].filter(matches))
     for (const wait of waits.sort((a, b) => a.number - b.number)) if (wait.queue !== undefined) this.#end(wait, end)
   }
 
@@ -146,8 +152,8 @@ export class WriteAcks {
   #check(wait: AckWait): void {
     const { partition, write } = wait
     if (partition.role !== 'primary') return this.#end(wait, 'moved')
-    // On the smaller side of a split, new backups do not make a write safe. The larger side may have begun another epoch,
-    // and its members tell that only when they are asked for their logs.
+    // On the smaller side of a split, acknowledgements from new backups do not make a write safe. The larger side may
+    // have begun another epoch, which this member learns only once it has collected their logs.
     const hearsEnough = this.#deps.topology.hearsEnough()
     wait.wasCutOff ||= !hearsEnough
     if (!hearsEnough || (wait.wasCutOff && !partition.isComplete)) return
@@ -157,8 +163,9 @@ export class WriteAcks {
   }
 
   /**
-   * The first followers must have the write, because the first of them is the next primary. A suspected one is passed over
-   * if another one has the write. Without a copy, it could be the next primary and undo it.
+   * Undefined while the write has to wait. Acknowledgements count in rank order, because the first follower is the next
+   * primary. A suspected follower is skipped only if another one has the write. With no copy at all, the suspect could
+   * become primary and undo it.
    */
   #verdictOf({ partition, write }: AckWait, replicas: readonly PeerId[]): 'done' | 'failed' | undefined {
     let copies = 0
@@ -188,10 +195,10 @@ export class WriteAcks {
   }
 
   #deadlineReached(wait: AckWait): void {
-    if (wait.restMs === 0) return this.#end(wait, 'failed')
-    this.#deadlines.set(wait, wait.restMs)
-    wait.restMs = 0
-    // The sooner they are pinged, the sooner it is known whether they have departed.
+    if (wait.remainingMs === 0) return this.#end(wait, 'failed')
+    this.#deadlines.set(wait, wait.remainingMs)
+    wait.remainingMs = 0
+    // Have the missing followers pinged now, so that a departure is detected sooner.
     for (const id of this.#followersOf(wait).missing) this.#deps.client.unanswered.emit(id)
     wait.onSlow()
   }

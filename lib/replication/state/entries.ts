@@ -1,4 +1,4 @@
-/** Entries of a log, and what members tell each other about them. `partition.ts` explains how they are used. */
+/** The types of log entries, and of the replication messages about them. `partition.ts` explains how they are used. */
 
 import { DIGEST_BYTES, namesBytes, writesBytes } from '../../cluster/rpc/frame.ts'
 import type { LoggedWrite } from '../../cluster/rpc/partition-messages.ts'
@@ -7,7 +7,9 @@ import { type Copy, entryBytes, type StoredRecord } from '../../store/record.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Epoch, History, LogLineage } from './history.ts'
 
-/** The last change of a key, with the ids of the writes in it. A value and its ids must never part (requests.md Q1). */
+/**
+ * The last change of a key, with the ids of its writes. A value and its ids always travel together (requests.md Q1).
+ */
 export interface Entry {
   readonly position: number
   readonly record: StoredRecord
@@ -22,9 +24,9 @@ export interface EvictedRecord extends RecordKey {
   readonly stamp: number
 }
 
-/** The state of a log, as its member tells it to a new primary. */
+/** The state of a log, as its member reports it to a new primary. */
 export interface LogState extends LogLineage {
-  /** The highest position of an entry. It is above `upTo` while the member still catches up. */
+  /** The highest position of an entry. It is above `upTo` while the member is catching up. */
   readonly last: number
   /** The log has the records with at least this many backups. */
   readonly depth: number
@@ -35,19 +37,21 @@ export interface LogState extends LogLineage {
 
 export type LostRecord = EvictedRecord & Purge
 
-/** The records that were evicted or cleared, or whose tombstones have expired (`purge-marks.ts`). */
+/** A summary of the records that were evicted or cleared, or whose tombstones have expired (`purge-marks.ts`). */
 export interface PurgeMark {
   /** The position of the last purge. */
   readonly position: number
-  /** The highest version of them in each of a few caches, and the position of its last purge. */
+  /** For each of a few caches: the highest purged version, and the position of its last purge. */
   readonly caches: readonly (Omit<Purge, 'backups'> & { readonly position: number })[]
-  /** The highest version in all other caches together. */
+  /** The highest purged version of all other caches. */
   readonly stamp: number
-  /** The most backups that one of them had. So many followers must know of the purges, even without any record. */
+  /** The highest number of backups of a purged record. That many followers need the mark, even if the log is empty. */
   readonly backups: number
 }
 
-/** Entries that a member lacks: all behind `after`, and older ones with fewer backups than `below`. */
+/**
+ * The entries that a member lacks: all with a position above `after`, and older ones with fewer backups than `below`.
+ */
 export interface LogGap {
   readonly after: number
   readonly below: number
@@ -58,16 +62,19 @@ export interface EntryPage {
   readonly isComplete: boolean
 }
 
-/** For a new primary. Since the member has told its state, more may be `purged`. With the last page come the `digests`. */
+/**
+ * A page that a new primary has fetched. `purged` may have advanced since the member reported its state. Only the last
+ * page can have `digests`.
+ */
 export interface LogPage extends EntryPage, Pick<Part, 'digests'>, Pick<LogState, 'purged'> {}
 
-/** Changes on their way from the primary to one follower. */
+/** The changes of one partition in a batch from the primary to a follower. */
 export interface Part {
   readonly partition: number
   readonly epoch: Epoch
-  /** The follower begins to follow: it drops what lies behind the fork, and takes over the history. */
+  /** Set in the first part: the follower truncates its log at the fork, and adopts the history. */
   readonly start: Start | undefined
-  /** The follower drops all records that have none of these digests. */
+  /** If set, the follower drops every record whose digest is not listed. */
   readonly digests: readonly number[] | undefined
   readonly evicted: readonly EvictedRecord[]
   readonly entries: readonly Entry[]
@@ -75,7 +82,7 @@ export interface Part {
   readonly position: number
   readonly isComplete: boolean
   readonly stamp: number
-  /** Undefined if it has not changed. The follower must know it even for records that it has never had. */
+  /** Undefined if unchanged since the previous part. The follower needs it even for records that it never had. */
   readonly purged: PurgeMark | undefined
 }
 
@@ -102,31 +109,38 @@ export function isRelease({ start }: Pick<Part, 'start'>): boolean {
   return start?.history.length === 0
 }
 
-/** The answer of a follower. `behind`: it does not follow this epoch, so the primary must ask for its state again. */
+/**
+ * A follower's reply to a part.
+ *
+ * - `held`: it has applied the part.
+ * - `refused`: it has promised a higher epoch.
+ * - `behind`: it cannot apply the part to its log, so the primary must request its state again.
+ * - `full`: it has dropped its copy for lack of memory.
+ */
 export type Receipt = 'held' | 'refused' | 'behind' | 'full'
 
-/** How a primary takes in the entries of another log. */
+/** The context in which a primary merges the entries of another log. */
 export interface MergeTerms {
   /** The last position that both logs share. */
   readonly since: number
-  /** If they share nothing: the version from which on the other side has changed records. */
+  /** If the logs share nothing: the version from which the other side has written independently. */
   readonly sinceStamp: number
-  /** The same of this side. */
+  /** The same for this side. */
   readonly ownSinceStamp: number
-  /** Since then, records up to these versions were evicted here, or have expired. */
+  /** The local purges after `since`. */
   readonly purged: PurgeMark
   /** The digests of records that were certainly not purged. */
   readonly held?: ReadonlySet<number> | undefined
 }
 
-/** The records of another log. It may have replaced or deleted each record that it has no digest for. */
+/** The records that another log has. It may have replaced or deleted any record whose digest is missing. */
 export interface OtherRecords {
   readonly digests: readonly number[]
-  /** Its member gets only the changes behind this position. */
+  /** Its member is sent only the changes after this position. */
   readonly fork: number
-  /** It should have only the records with at least this many backups. */
+  /** It is expected to have only the records with at least this many backups. */
   readonly depth: number
-  /** It has never had a record above these versions, so that one counts as changed. */
+  /** Its purges. A missing record above these versions was never in that log, and counts as a change. */
   readonly purged: PurgeMark
 }
 
@@ -140,20 +154,20 @@ export interface PageOptions {
 /** Reads and changes the logs of this member. */
 export interface Log {
   read(partition: number, gap: LogGap, options: PageOptions): EntryPage
-  /** Stores an entry as its primary has it. False if it does not fit. */
+  /** Stores an entry exactly as the primary has it. Returns false if it does not fit. */
   follow(partition: number, entry: Entry): boolean
-  /** Stores an entry of the log that a new primary begins with. False if it has to be merged instead. */
+  /** Stores an entry of the log that a new primary begins with. Returns false if it has to be merged instead. */
   adopt(partition: number, entry: Entry): boolean
-  /** Removes the entries behind this position, and the ids of their writes. */
+  /** Removes the entries after this position, and the ids of their writes. */
   cut(partition: number, position: number): void
   /** Removes the records with fewer backups than this, or only the values among them. */
   dropBelow(partition: number, backups: number, only?: 'values'): void
   dropNamed(partition: number, evicted: readonly EvictedRecord[]): void
-  /** The digests of the records with at least `rank` backups. A digest stands for the name of a record. */
+  /** The digests of the records with at least `rank` backups. A digest is a hash of a record's name. */
   digestsIn(partition: number, rank: number): readonly number[]
   /** Removes the records that another log no longer has. */
   dropOthers(partition: number, other: OtherRecords): readonly LostRecord[]
-  /** Takes in an entry as the primary. If it has an effect, the result is the next change. */
+  /** Merges an entry of another log, as the primary. Returns the record to replicate, if the local log has changed. */
   merge(partition: number, entry: Entry, terms: MergeTerms): StoredRecord | undefined
 }
 
@@ -163,7 +177,9 @@ export const EMPTY_LOG: LogState = { history: [], upTo: 0, last: 0, depth: 0, pu
 
 type Writable<T> = { -readonly [K in keyof T]: T[K] }
 
-/** Fills in what a message leaves out. A copy of each record would cost as much as storing it. */
+/**
+ * Sets the partition of each record, which messages omit. It mutates them, since a copy would cost as much as storing.
+ */
 export function withPartition(entries: readonly Entry[], partition: number): readonly Entry[] {
   for (const { record } of entries) (record as Writable<typeof record>).partition = partition
   return entries

@@ -1,8 +1,8 @@
 /**
- * Epochs, and the history of a log.
+ * Epochs and log histories, from which two members compute where their logs diverge (replication.md P1, P2).
  *
- * An *epoch* is the time of one primary. Its name is a stamp of the mesh clock and the id of the member, so no two epochs
- * have the same name. The *history* of a log lists its last epochs, and the position up to which each one found the log.
+ * An *epoch* is the term of one primary. It is identified by a stamp of the mesh clock and the id of the member, so it
+ * is unique. The *history* of a log lists its last epochs, and the position at which each of them began.
  *
  * Two logs share everything up to the *fork* of their histories:
  *
@@ -17,16 +17,19 @@ export interface Epoch {
   readonly member: PeerId
 }
 
-/** An epoch that begins. */
+/** An epoch with the details that are recorded when it begins. */
 export interface NewEpoch extends Epoch {
-  /** Its members have heard nothing of any others since this time of the mesh clock, as a stamp. */
+  /** The time since which its side of the mesh has had no contact with other members, as a stamp of the mesh clock. */
   readonly apartFrom: number
 }
 
 interface EpochStart extends NewEpoch {
-  /** The epoch began with the log up to this position. */
+  /** The last position of the log when the epoch began. */
   readonly from: number
-  /** It began at a backup that lacked the records with fewer backups than this. 0 if it lacked none that have a backup. */
+  /**
+   * The epoch began at a backup that lacked the records with fewer backups than this. 0 if it had all replicated
+   * records.
+   */
   readonly lacksBelow: number
 }
 
@@ -39,7 +42,9 @@ export interface LogLineage {
   readonly upTo: number
 }
 
-/** Two logs that are further apart have no fork, and count as different from the start. */
+/**
+ * Maximum length of a history. Logs that are further apart have no common epoch, and count as diverged from the start.
+ */
 const EPOCHS_MAX = 8
 
 export const NO_EPOCH: Epoch = { stamp: 0, member: '' }
@@ -56,18 +61,20 @@ export function lastEpoch(history: History): Epoch {
   return history.at(-1) ?? NO_EPOCH
 }
 
-/** The epochs that have entries in this log. The others have changed nothing that is known here. */
+/** The epochs that this log has advanced into. The others have made no change that it contains. */
 export function reached({ history, upTo }: LogLineage): History {
   return history.filter(({ from }) => from < upTo)
 }
 
-/** The log has followed this epoch last, and has all that the epoch began with. The epoch may have no entries of its own. */
+/**
+ * Whether this is the log's last epoch, and the log has all that the epoch began with. The epoch may have no entries.
+ */
 export function hasFollowed({ history, upTo }: LogLineage, epoch: Epoch): boolean {
   const last = history.at(-1)
   return last !== undefined && isSameEpoch(last, epoch) && last.from <= upTo
 }
 
-/** The first log has all of the second one, and more. */
+/** Whether `a` contains all of `b`, and more. */
 export function isAhead(a: LogLineage, b: LogLineage): boolean {
   return a.upTo > b.upTo && forkOf(a, b) === b.upTo
 }
@@ -92,8 +99,8 @@ export function forkOf(a: LogLineage, b: LogLineage): number {
 }
 
 /**
- * The entries of `other` up to this position are known here. If it has followed an epoch that is known to its end, all of
- * its entries are, even if it has not caught up.
+ * The position up to which `own` covers the entries of `other`. If the last epoch of `other` is a common one, that is
+ * all that `own` has of the epoch, even if `other` has not caught up.
  */
 export function knownUpTo(own: LogLineage, other: LogLineage): number {
   const [i, j] = lastCommonEpoch(own, other)
@@ -101,20 +108,23 @@ export function knownUpTo(own: LogLineage, other: LogLineage): number {
   return j === other.history.length - 1 ? endOf(own, i) : Math.min(endOf(own, i), endOf(other, j))
 }
 
-/** This log may lack records before the fork with fewer backups than the result. 0 if the other log may have outdated ones. */
+/**
+ * `own` may lack the records before the fork that have fewer backups than the result. Returns 0 if those of `other` may
+ * be outdated.
+ */
 export function lackedAtFork(own: LogLineage, other: LogLineage): number {
   const [i, j] = lastCommonEpoch(own, other)
   const next = i < 0 ? undefined : own.history[i + 1]
   return next !== undefined && next.from <= endOf(other, j) ? next.lacksBelow : 0
 }
 
-/** Since when the other side has written without knowing this log, if it shares nothing with it. Otherwise 0. */
+/** If the logs share no epoch: the stamp since which the other side has written independently. Otherwise 0. */
 export function begunApart(own: LogLineage, other: LogLineage): number {
   const [i] = lastCommonEpoch(own, other)
   return i < 0 ? (other.history[0]?.apartFrom ?? 0) : 0
 }
 
-/** The places of the last common epoch, or -1. Two logs with a common epoch also share everything before it. */
+/** The index of the last common epoch in each history, or -1. Logs with a common epoch also share all before it. */
 function lastCommonEpoch(a: LogLineage, b: LogLineage): readonly [number, number] {
   for (let i = a.history.length - 1; i >= 0; i--) {
     const epoch = a.history[i] as EpochStart
@@ -124,6 +134,6 @@ function lastCommonEpoch(a: LogLineage, b: LogLineage): readonly [number, number
   return [-1, -1]
 }
 
-function endOf({ history, upTo }: LogLineage, place: number): number {
-  return Math.min(upTo, history[place + 1]?.from ?? Number.POSITIVE_INFINITY)
+function endOf({ history, upTo }: LogLineage, index: number): number {
+  return Math.min(upTo, history[index + 1]?.from ?? Number.POSITIVE_INFINITY)
 }

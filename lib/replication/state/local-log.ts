@@ -1,8 +1,9 @@
 /**
- * How far the log of one partition has come at this member, and what it lacks. The entries themselves are in the store.
+ * The metadata of one partition's log at this member: its history, how far it is complete, and which records it lacks.
+ * The entries themselves are in the store.
  *
- * A log grows in one of two ways. The log of a primary *leads*: it has everything up to its last position. The log of a
- * follower takes in the parts of its primary, and has everything up to the last complete one.
+ * The log of a primary *leads*: it is complete up to its last position. The log of a follower applies the parts that
+ * its primary sends, and is complete up to the last complete part.
  */
 import type { Store } from '../../store/store.ts'
 import {
@@ -43,13 +44,13 @@ const ALL_BYTES = Number.POSITIVE_INFINITY
 
 export class LocalLog implements LogLineage {
   readonly purged = new PurgeMarks()
-  /** This member has given its copy up, and the primary has not begun again. */
+  /** This member has dropped its copy for lack of memory, and the primary has not restarted the transfer. */
   isFull = false
   #stamp = 0
   #history = NO_HISTORY
   /** Undefined while the log leads. */
   #upTo: number | undefined = 0
-  /** The log gets the changes of the records with at least this many backups. */
+  /** The log receives the changes of the records with at least this many backups. */
   #depth = 0
   #lacksBelow = 0
   readonly #number: number
@@ -60,7 +61,7 @@ export class LocalLog implements LogLineage {
     this.#deps = deps
   }
 
-  /** The array is replaced, never changed. That happens with each epoch, and whenever this member begins to follow. */
+  /** Immutable. The array is replaced with each epoch, and whenever this member begins to follow. */
   get history(): History {
     return this.#history
   }
@@ -78,12 +79,12 @@ export class LocalLog implements LogLineage {
     return this.#stamp
   }
 
-  /** The log lacks older records with fewer backups than this. A follower gets them in several parts. */
+  /** The log lacks older records with fewer backups than this. A follower may need several parts to receive them. */
   get lacksBelow(): number {
     return this.#lacksBelow
   }
 
-  /** There are no records, and none that a new primary must know to be purged. */
+  /** The log has no records, and no purges that a new primary has to know of. */
   get isEmpty(): boolean {
     return this.purged.last.position === 0 && this.#deps.store.lastEntry(this.#number) === 0
   }
@@ -99,19 +100,19 @@ export class LocalLog implements LogLineage {
     return { history: this.#history, upTo: this.upTo, last, depth, purged: this.purged.last, stamp: this.#stamp }
   }
 
-  /** `lacksBelow`, or 0 if the log lacks only records without backups. All logs but that of the last primary lack those. */
+  /** `lacksBelow`, or 0 if the log lacks only records without backups, as every log but the last primary's does. */
   get #lackedWithBackups(): number {
     return this.#lacksBelow > 1 ? this.#lacksBelow : 0
   }
 
-  /** This member had the log when its process exited. It has not led since it started. */
+  /** Restores the state that the log had when the previous process exited. This process has not led it yet. */
   restore({ history, upTo, depth, purged, stamp }: LogState): void {
     const { store } = this.#deps
     this.#history = history
     this.#upTo = upTo
     this.#depth = depth
-    // The files also tell of partitions that were given away. Records that their replay has cleared would remove those
-    // of others.
+    // The files also contain partitions that were handed over. If the clears from their replay counted as purges, they
+    // would remove the records of other members.
     if (history.length === 0 && store.lastEntry(this.#number) === 0) this.purged.forgetCleared()
     this.purged.adopt(purged)
     this.#stamp = stamp
@@ -119,8 +120,8 @@ export class LocalLog implements LogLineage {
   }
 
   /**
-   * A page for a new primary. The last one has the digests of all records, if some were purged since its fork. Undefined if
-   * this member has dropped the partition since it told its state.
+   * Reads a page for a new primary. If records were purged since the fork, the last page has the digests of all
+   * records. Undefined if this member has dropped the partition since it reported its state.
    */
   pageFor(gap: LogGap, from: number, bytesMax: number): LogPage | undefined {
     if (this.isEmpty) return undefined
@@ -131,11 +132,12 @@ export class LocalLog implements LogLineage {
   }
 
   /**
-   * One part that brings another log up to this one. No second part can follow without a primary, so a log that lacks more
-   * than `bytesMax` is released. Undefined if it lacks nothing, or has changes of its own that the part would cut off.
+   * Builds the single part that brings another log up to date, for `ShutdownFlush`. Without a primary no second part
+   * can follow, so a log that lacks more than `bytesMax` is released instead. Undefined if the log lacks nothing, or
+   * has changes of its own that the part would truncate.
    */
   lastPartFor(other: LogState, epoch: Epoch, bytesMax: number): Part | undefined {
-    // An eviction after the end of the other log is no change of its own. Its member drops that log at this part.
+    // An eviction after the end of the other log does not count as a change. Its member drops that log on this part.
     if (Math.max(other.last, Math.min(other.purged.position, other.upTo)) > knownUpTo(this, other)) return undefined
     const { log } = this.#deps
     const partition = this.#number
@@ -157,18 +159,19 @@ export class LocalLog implements LogLineage {
   // ── leading ──
 
   /**
-   * Goes on with the log of another member, whose `entries` lie behind the fork. Returns the entries that have to be merged
-   * into it: those that only this log had, and those that are outdated here.
+   * Replaces everything after the fork with the `entries` of another member's log, and adopts its history. Returns the
+   * entries that still have to be merged: those that only the local log had, and fetched ones that are outdated here.
    */
   adopt({ history, upTo, last, depth, purged, stamp }: LogState, fork: number, entries: readonly Entry[]): Entry[] {
     const { log, store } = this.#deps
     const apart = this.#entriesAfter(fork)
     log.cut(this.#number, fork)
-    // The records without enough backups may have changed since this member was primary.
+    // The other log does not cover records with fewer than `depth` backups. If its epoch differs, those may be
+    // outdated.
     if (!isSameEpoch(lastEpoch(history), lastEpoch(this.#history))) log.dropBelow(this.#number, depth)
-    // A backup may not have heard that a tombstone before the fork has expired, if it has never had that tombstone.
+    // Keep the local purges up to the fork. A backup that never had a tombstone may not know that it has expired.
     this.purged.adopt(joined(purged, purgedUpTo(this.purged.last, fork)))
-    // A merge gives followers the newer record of this member, or a tombstone.
+    // Outdated entries are merged later, which sends the followers the newer local record or a tombstone.
     const outdated = entries.filter(entry => !log.adopt(this.#number, entry))
     this.#history = history
     this.#upTo = upTo
@@ -190,8 +193,9 @@ export class LocalLog implements LogLineage {
   }
 
   /**
-   * Another member was primary after this log ended. Only that one has its changes of records without backups. Returns the
-   * digests from before: the dropped records may come back from there, so a merge must not treat them as purged.
+   * Drops the values without backups, because another member was primary after this log ended, and only it has their
+   * changes (replication.md P6). Returns the digests from before the drop: that member may supply the records again,
+   * and the merge must not treat them as purged.
    */
   dropWithoutBackups(): ReadonlySet<number> {
     const { log } = this.#deps
@@ -202,27 +206,27 @@ export class LocalLog implements LogLineage {
     return digests
   }
 
-  /** An own epoch begins. Returns its `lacksBelow` (`history.ts`), which is at least `lacked`. */
+  /** Begins an epoch of this member. Returns its `lacksBelow` (`history.ts`), which is at least `lacked`. */
   lead(epoch: NewEpoch, lacked: number): number {
     this.#lacksBelow = Math.max(this.#depth, this.#lacksBelow)
     this.#depth = 0
     const lacksBelow = Math.max(lacked, this.#lackedWithBackups)
     this.#history = withEpoch(this, epoch, lacksBelow)
     this.#upTo = undefined
-    // A purge may lie behind the end of the log: in a half copy, or after the time of its primary. Followers must get
-    // past it.
+    // A purge may have a position after the end of the log: in an unfinished copy, or if it happened after its primary
+    // resigned. Followers must advance past it.
     this.#deps.store.raisePosition(this.#number, this.purged.last.position)
     return lacksBelow
   }
 
-  /** The own epoch ends, even if it has never begun. */
+  /** Ends the epoch of this member, even if it never began. */
   stopLeading(): void {
     this.#upTo = this.upTo
     this.#depth = Math.max(this.#lackedWithBackups, this.#depth)
     this.#lacksBelow = 0
   }
 
-  /** The older records with at least so many backups have come from another log. */
+  /** Records that another log has supplied the older records with at least `depth` backups. */
   filledFrom(depth: number): void {
     this.#lacksBelow = Math.min(this.#lacksBelow, depth)
   }
@@ -231,7 +235,7 @@ export class LocalLog implements LogLineage {
     this.#stamp = Math.max(this.#stamp, stamp)
   }
 
-  /** The purge of a record has a position of its own, so it lies behind the fork of each log that still has the record. */
+  /** Records a purge at a new position, which puts it after the fork with every log that still has the record. */
   notePurged(purged: PurgeMark, from?: LogState): void {
     const position = this.lastPosition + 1
     this.#deps.store.raisePosition(this.#number, position)
@@ -240,10 +244,10 @@ export class LocalLog implements LogLineage {
 
   // ── following ──
 
-  /** Takes in the changes of the primary. */
+  /** Applies a part from the primary. */
   follow({ epoch, start, digests, evicted, entries, position, isComplete, stamp, purged }: Part): Receipt {
     const { log, store } = this.#deps
-    // This member has told what it has, and has given the partition up since.
+    // This member has dropped the partition since it reported its state, so the fork is no longer valid.
     if (start !== undefined && start.fork > this.upTo) return 'behind'
     if (start !== undefined) this.#followFrom(start)
     else if (!isSameEpoch(lastEpoch(this.#history), epoch)) return this.isFull ? 'full' : 'behind'
@@ -251,7 +255,7 @@ export class LocalLog implements LogLineage {
     log.dropNamed(this.#number, evicted)
     for (const entry of entries)
       if (!log.follow(this.#number, entry)) {
-        // A copy that lacks a record would be wrong, so the whole partition goes.
+        // The entry does not fit. A copy with a missing record would be wrong, so the whole partition is dropped.
         this.giveUp()
         return 'full'
       }
@@ -270,8 +274,8 @@ export class LocalLog implements LogLineage {
     const { log } = this.#deps
     log.cut(this.#number, fork)
     this.purged.cut(fork)
-    // A second backup forgets what it has cleared ahead of the primary, which has the range tombstones by now. If it
-    // noted these purges after a takeover, the older values that it lacks would count as purged.
+    // A second backup forgets the records that it cleared ahead of the primary, which has the range tombstones by now.
+    // If it recorded these purges after a takeover, the older values that it lacks would count as purged.
     if (depth > 1) this.purged.forgetCleared()
     log.dropBelow(this.#number, depth)
     this.#upTo = fork
@@ -279,11 +283,11 @@ export class LocalLog implements LogLineage {
     this.#depth = depth
     this.#history = history
     this.isFull = false
-    // The primary needs this member no more.
+    // An empty history means that the copy is released or dropped.
     if (history.length === 0) this.purged.forget()
   }
 
-  /** This member has no capacity for its copy. The store never gives up the log of a primary. */
+  /** Drops the copy for lack of memory. The store never does that to the log of a primary. */
   giveUp(): void {
     this.#followFrom({ fork: 0, depth: 0, history: NO_HISTORY })
     this.isFull = true

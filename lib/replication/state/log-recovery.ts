@@ -1,12 +1,13 @@
 /**
- * The logs of the other members, as a new primary sees them (replication.md P3).
+ * Log recovery after a takeover: a new primary combines the logs of all members into one (replication.md P3).
  *
- * A member that has told the state of its log serves no older epoch any more. So its log cannot change except by the new
- * primary. That one makes one log of all of them:
+ * A member that has reported the state of its log refuses all older epochs, so only the new primary can change that log
+ * from then on. The steps are:
  *
- *   all have answered ─▶ choose a log ─▶ copy it, unless it is the own one ─▶ begin the epoch ─▶ merge each other log
+ *   all have replied ─▶ choose a log ─▶ copy it, unless it is the local one ─▶ begin the epoch ─▶ merge each other log
  *
- * A member that answers later is merged in the same way. Then `progress-tracker.ts` gives it its role.
+ * The log of a member that replies late is merged in the same way. Then `progress-tracker.ts` assigns the member its
+ * role.
  */
 import type { PeerId } from '../../base/ports/transport.ts'
 import {
@@ -58,13 +59,13 @@ export interface LogRecoveryDeps<P> {
 /** The purges are left out, because they may change during a merge. */
 type Terms = Omit<MergeTerms, 'purged'>
 
-/** The rest of the own log, after the primary has copied another one. */
+/** What remains of the local log after the primary has adopted another one. It is merged when the epoch begins. */
 interface Leftover {
   readonly entries: readonly Entry[]
   readonly terms: Terms
   /** The purges that the copied log does not know. */
   readonly purged: PurgeMark
-  /** The own log lacked the records before the fork with fewer backups than this. */
+  /** The local log lacked the records before the fork with fewer backups than this. */
   readonly lacked: number
 }
 
@@ -77,9 +78,12 @@ const NO_LEFTOVER: Leftover = {
 }
 
 export class LogRecovery<P extends NewPrimary> {
-  /** The last epoch of another member that this one has heard of. It is forgotten if it is no reason to drop values. */
+  /**
+   * The last epoch of another member that this one has seen. It is reset if it gives no reason to drop the values
+   * without backups.
+   */
   #lastForeign = NO_EPOCH
-  /** The last epoch before the own one. */
+  /** The epoch that preceded this member's. */
   #epochBefore = NO_EPOCH
   readonly #primary: P
   readonly #localLog: LocalLog
@@ -98,11 +102,11 @@ export class LogRecovery<P extends NewPrimary> {
     return this.#lastForeign.member
   }
 
-  heardOf(foreign: Epoch): void {
+  observeForeignEpoch(foreign: Epoch): void {
     this.#lastForeign = foreign
   }
 
-  /** A member has told the state of its log, and changes it no more. */
+  /** Handles the state that a member has reported. Its log is fenced from now on. */
   answered(id: PeerId, state: LogState): void {
     const other = this.#progressTracker.find(id)
     if (other?.phase !== 'asked') return
@@ -111,51 +115,53 @@ export class LogRecovery<P extends NewPrimary> {
     // Its epoch has never begun, so it has changed nothing.
     if (id === this.#lastForeign.member && !isSameEpoch(lastEpoch(state.history), this.#lastForeign))
       this.#lastForeign = NO_EPOCH
-    if (this.#primary.role === 'taking') this.chooseIfHeard()
-    else this.#bringIn(other)
+    if (this.#primary.role === 'taking') this.chooseIfAllReplied()
+    else this.#fetchMissing(other)
   }
 
-  /** Entries that this member has fetched. */
+  /** Handles a fetched page of a member's log. */
   fetched(id: PeerId, { entries, isComplete, purged, digests }: LogPage): void {
     const other = this.#progressTracker.find(id)
     if (other?.state !== undefined) other.state = { ...other.state, purged }
     if (other?.phase === 'copying') {
       other.copied = [...other.copied, ...entries]
-      if (isComplete) this.#copied(other, digests)
+      if (isComplete) this.#finishCopy(other, digests)
     } else if (other?.phase === 'merging') {
       this.#merge(other, entries)
-      if (isComplete) this.#merged(other, digests)
+      if (isComplete) this.#finishMerge(other, digests)
     }
   }
 
   // ── the log to begin with ──
 
-  chooseIfHeard(): void {
+  chooseIfAllReplied(): void {
     if (this.#progressTracker.all.every(({ phase }) => phase !== 'asked')) this.choose()
   }
 
-  /** Begins without the members that are still silent. Their logs are merged when they answer. */
+  /** Chooses the log to begin with, without waiting for silent members. Their logs are merged when they reply. */
   choose(): void {
     const { all } = this.#progressTracker
     if (this.#primary.role !== 'taking' || all.some(({ phase }) => phase === 'copying')) return
-    const heard = all.filter(({ phase, state }) => phase === 'heard' && state !== EMPTY_LOG)
-    // At the start of a mesh this is so for thousands of partitions at once.
-    if (heard.length === 0) return this.#begin(NO_LEFTOVER)
+    const candidates = all.filter(({ phase, state }) => phase === 'heard' && state !== EMPTY_LOG)
+    // Fast path: when a mesh starts, this applies to thousands of partitions at once.
+    if (candidates.length === 0) return this.#begin(NO_LEFTOVER)
     const own = this.#localLog.state()
-    const base = bestOf(own, heard)
+    const base = bestOf(own, candidates)
     if (base === undefined) return this.#begin(NO_LEFTOVER)
     base.phase = 'copying'
     base.since = forkOf(own, base.state as LogState)
     this.#deps.fetch(this.#primary, base.id, { after: base.since, below: own.depth })
   }
 
-  /** Takes over the other log in one turn. If its member is lost before the last page, nothing has changed here. */
-  #copied(other: ReplicaProgress, digests: readonly number[] | undefined): void {
+  /**
+   * Adopts the fetched log in one turn. If its member is lost before the last page, the local log is still untouched.
+   */
+  #finishCopy(other: ReplicaProgress, digests: readonly number[] | undefined): void {
     const { since, copied } = other
     const state = other.state as LogState
     const before = this.#localLog.state()
-    // If this member has led since the last foreign epoch, it has dropped its outdated values without backups already. The
-    // copied values lie behind the fork, so they stay, as in a merge.
+    // If this member has led since the last foreign epoch, it has already dropped its outdated values without backups.
+    // The copied values are after the fork, so they stay, as in a merge.
     if (before.depth === 0 && !isBefore(lastEpoch(before.history), this.#lastForeign)) this.#lastForeign = NO_EPOCH
     const { log } = this.#deps
     const { number, epoch } = this.#primary
@@ -169,30 +175,31 @@ export class LogRecovery<P extends NewPrimary> {
     if (ownDigests !== undefined)
       log.dropOthers(number, { digests: ownDigests, fork: 0, depth: changesFrom(epoch.member, before), purged })
     if (digests !== undefined) this.#dropMissing(other, digests, purgedSince(state.purged, since))
-    const terms = { since, ...apart(state, before), held: digests && new Set(digests) }
+    const terms = { since, ...apartSince(state, before), held: digests && new Set(digests) }
     this.#begin({ entries, terms, purged, lacked: lackedAtFork(before, state) })
   }
 
   #begin(leftover: Leftover): void {
     const own = this.#localLog
-    const followers = this.#progressTracker
+    const tracker = this.#progressTracker
     const followed = hasFollowed(own, this.#lastForeign) ? this.#lastForeign : lastEpoch(reached(own))
     const hasMissedEpoch = isBefore(followed, this.#lastForeign)
     this.#epochBefore = hasMissedEpoch ? this.#lastForeign : followed
     const held = hasMissedEpoch ? own.dropWithoutBackups() : undefined
-    for (const other of followers.all) other.wasAhead = other.state !== undefined && this.#isAhead(other.state)
+    for (const other of tracker.all) other.wasAhead = other.state !== undefined && this.#isAhead(other.state)
     const lacksBelow = this.#primary.begin(leftover.lacked)
     this.#mergeAll(leftover.entries, leftover.terms)
-    // Other logs may still have records that were purged or cleared here. Those that never came count as purged too.
+    // Other logs may still have records that were purged or cleared here. Records that never arrived count as purged
+    // too.
     const purged = joined(leftover.purged, own.purged.takeCleared())
     if (lacksBelow > 0 || purged.caches.length > 0 || purged.stamp > 0) this.#primary.notePurged(purged)
     own.purged.unlist()
-    if (held !== undefined) for (const other of followers.all) other.beforeDrop = { held, purged: own.purged.last }
-    // Most partitions are empty everywhere. Then there is nothing to bring in, and nobody has to follow.
-    if (!followers.has(1)) followers.remove(({ state }) => state === EMPTY_LOG)
-    for (const other of followers.all) if (other.phase === 'heard') this.#bringIn(other)
-    followers.callReplicas()
-    followers.progressed()
+    if (held !== undefined) for (const other of tracker.all) other.beforeDrop = { held, purged: own.purged.last }
+    // Most partitions are empty everywhere. Then there is nothing to merge, and no member has to follow.
+    if (!tracker.has(1)) tracker.remove(({ state }) => state === EMPTY_LOG)
+    for (const other of tracker.all) if (other.phase === 'heard') this.#fetchMissing(other)
+    tracker.replicateToAll()
+    tracker.progressed()
   }
 
   /** After a restart or a stall, a later epoch counts too. Its primary may have begun without any of this log. */
@@ -203,10 +210,13 @@ export class LogRecovery<P extends NewPrimary> {
 
   // ── the logs to merge ──
 
-  /** Fetches what the other log has and this one lacks. */
-  #bringIn(other: ReplicaProgress): void {
+  /**
+   * Fetches and merges what the other log has and this one lacks. If there is nothing, the member gets its role at
+   * once.
+   */
+  #fetchMissing(other: ReplicaProgress): void {
     const state = other.state as LogState
-    if (state === EMPTY_LOG) return this.#progressTracker.giveRole(other)
+    if (state === EMPTY_LOG) return this.#progressTracker.assignRole(other)
     const own = this.#localLog
     other.since = forkOf(own, state)
     other.known = knownUpTo(own, state)
@@ -214,7 +224,7 @@ export class LogRecovery<P extends NewPrimary> {
     const lacked = Math.max(lackedAtFork(own, state), isLast ? own.lacksBelow : 0)
     const below = (isLast ? changesFrom(other.id, state) : state.depth) < lacked ? lacked : 0
     if (Math.max(state.last, state.purged.position) <= other.known && below === 0)
-      return this.#progressTracker.giveRole(other)
+      return this.#progressTracker.assignRole(other)
     other.phase = 'merging'
     this.#deps.fetch(this.#primary, other.id, { after: other.known, below })
   }
@@ -224,12 +234,12 @@ export class LogRecovery<P extends NewPrimary> {
   }
 
   #merge({ known: since, state, beforeDrop }: ReplicaProgress, entries: readonly Entry[]): void {
-    // A later purge may be one of these keys.
+    // The digests are valid only until the next purge, which may concern one of their keys.
     const held = beforeDrop?.purged === this.#localLog.purged.last ? beforeDrop.held : undefined
     // A later primary may have changed an older record without backups (replication.md P6).
     const isLast = this.#isFromLastPrimary(state as LogState)
     const current = isLast ? entries : entries.filter(({ position, record }) => position > since || record.backups > 0)
-    this.#mergeAll(current, { since, held, ...apart(this.#localLog, state as LogState) }, state)
+    this.#mergeAll(current, { since, held, ...apartSince(this.#localLog, state as LogState) }, state)
   }
 
   #mergeAll(entries: readonly Entry[], terms: Terms, from?: LogState): void {
@@ -237,7 +247,7 @@ export class LogRecovery<P extends NewPrimary> {
     const { purged } = this.#localLog
     const withPurges = {
       ...terms,
-      // A record whose tag is dead may go only when the merge looks for it.
+      // A getter, because the merge itself can purge: a record with an invalidated tag may be removed only on lookup.
       get purged() {
         return purgedSince(from === undefined ? purged.last : purged.against(from), terms.since)
       }
@@ -248,8 +258,8 @@ export class LogRecovery<P extends NewPrimary> {
     }
   }
 
-  /** The other side has dropped records since the fork. They must not live on here. */
-  #merged(other: ReplicaProgress, digests: readonly number[] | undefined): void {
+  /** Completes a merge. Records that the other side has purged since the fork are dropped here too. */
+  #finishMerge(other: ReplicaProgress, digests: readonly number[] | undefined): void {
     const state = other.state as LogState
     if (this.#isFromLastPrimary(state)) this.#localLog.filledFrom(state.depth)
     this.#localLog.raiseStamp(state.stamp)
@@ -259,11 +269,11 @@ export class LogRecovery<P extends NewPrimary> {
       // A third log may have records that this one lacks, and the other log is about to be cut.
       this.#primary.notePurged(purged, state)
     }
-    this.#progressTracker.callReplicas()
-    this.#progressTracker.giveRole(other)
+    this.#progressTracker.replicateToAll()
+    this.#progressTracker.assignRole(other)
   }
 
-  /** Drops the records that the other log should have, and may have lost. */
+  /** Drops the local records that are missing from the other log, and that it may have purged. */
   #dropMissing(
     { id, since, state }: ReplicaProgress,
     digests: readonly number[],
@@ -275,9 +285,9 @@ export class LogRecovery<P extends NewPrimary> {
 }
 
 /**
- * The member whose log shares most with the others. In a tie, it prefers the log that lacks least, then the longest one,
- * then the one with the latest epoch: with an older epoch, the records without backups would be dropped. Undefined if no
- * log is better than the own one.
+ * The member whose log shares the most with the other logs. Ties go to the log that lacks least, then to the longest,
+ * then to the one with the latest epoch, since an older epoch would drop the records without backups. Undefined if no
+ * log is better than the local one.
  */
 function bestOf(own: LogState, others: readonly ReplicaProgress[]): ReplicaProgress | undefined {
   const states = [own, ...others.map(({ state }) => state as LogState)]
@@ -289,37 +299,43 @@ function bestOf(own: LogState, others: readonly ReplicaProgress[]): ReplicaProgr
     log.upTo,
     lastEpoch(log.history).stamp
   ]
-  let [base, best]: [ReplicaProgress | undefined, number[]] = [undefined, ranking(own)]
+  let base: ReplicaProgress | undefined
+  let best = ranking(own)
   for (const other of others) {
     const state = other.state as LogState
     const ranked = ranking(state)
-    // With such a log, this member would drop older records that the other side has never had.
+    // Adopting such a log would drop older local records that the other side never had.
     const wouldLose = state.depth > own.depth && lackedAtFork(state, own) >= state.depth
-    if (!wouldLose && isAbove(ranked, best)) [base, best] = [other, ranked]
+    if (!wouldLose && isAbove(ranked, best)) {
+      base = other
+      best = ranked
+    }
   }
   return base
 }
 
-/** An empty log is no better than that of a first backup. Otherwise that backup would drop its copy, and get it again. */
+/**
+ * Ranks an empty log no higher than a first backup's. Otherwise that backup would drop its copy, and receive it again.
+ */
 function rankedDepth({ depth, upTo, last }: LogState): number {
   return upTo === 0 && last === 0 ? Math.max(1, depth) : depth
 }
 
-/** Compares the first numbers that differ. */
+/** Lexicographic comparison. */
 function isAbove(a: readonly number[], b: readonly number[]): boolean {
-  const place = a.findIndex((value, i) => value !== b[i])
-  return place >= 0 && (a[place] as number) > (b[place] as number)
+  const index = a.findIndex((value, i) => value !== b[i])
+  return index >= 0 && (a[index] as number) > (b[index] as number)
 }
 
 /**
- * The log has all changes of its last epoch to the records with at least this many backups. The primary of that epoch has
- * all changes, even if it lacks older records.
+ * The log has all changes of its last epoch to the records with at least the returned number of backups. The primary of
+ * that epoch has all changes, even if it lacks older records.
  */
 function changesFrom(id: PeerId, { history, depth }: LogState): number {
   return lastEpoch(history).member === id ? 0 : depth
 }
 
-/** Since when each side has written without the other, if their logs share nothing. */
-function apart(own: LogLineage, other: LogLineage): Pick<MergeTerms, 'sinceStamp' | 'ownSinceStamp'> {
+/** If the logs share nothing: the stamps since which each side has written independently. */
+function apartSince(own: LogLineage, other: LogLineage): Pick<MergeTerms, 'sinceStamp' | 'ownSinceStamp'> {
   return { sinceStamp: begunApart(own, other), ownSinceStamp: begunApart(other, own) }
 }

@@ -1,25 +1,25 @@
 /**
- * One partition at one member: who decides, who has copies, and what each of them lacks.
+ * The state machine of one partition at one member: its role, and the epoch that it has promised (replication.md P1).
  *
- *                 this member is first in rank           all others have answered, or are silent
+ *                 this member is first in rank           all others have replied, or timed out
  *   follower ───────────────────────────────▶ taking ─────────────────────────────────────────▶ primary
  *      ▲                                         │                                                  │
  *      └──────── another member is first in rank, or another epoch is higher than the own one ──────┘
  *
- * Each change of a record is an *entry* with the next *position*. Only the last entry of each key is kept, and that entry
- * is the record (`store/record-index.ts`). So nothing is stored twice, and the entries behind a position are all that
- * somebody lacks who has followed the log up to there.
+ * Each change of a record is an *entry* with the next *position*. The log is compacted: it keeps only the last entry of
+ * each key, which is the record itself (`store/record-index.ts`). Nothing is stored twice, and a follower that has the
+ * log up to a position lacks only the entries after it (replication.md P2).
  *
- * This file has the role and the epochs. A member that wants to be primary begins an epoch, and asks all others for the
- * state of their logs. The rest is in four files:
+ * To become primary, a member picks a higher epoch, and requests the state of their logs from all others. Four files do
+ * the rest:
  *
- *   `local-log.ts`        how far the log has come here, and what it lacks
- *   `log-recovery.ts`     how a new primary makes one log of those of all members
- *   `progress-tracker.ts`      what the primary sends to each other member after that
- *   `purge-marks.ts`    the records that must not come back
+ *   `local-log.ts`         how far the local log is complete, and what it lacks
+ *   `log-recovery.ts`      how a new primary combines the logs of all members
+ *   `progress-tracker.ts`  what the primary sends to each member after that
+ *   `purge-marks.ts`       which removed records must not come back
  *
- * The files of this folder do no I/O and know no time. `replicator.ts` carries the messages.
- * `test/property/partition.test.ts` plays random crashes, pauses, splits and joins against them.
+ * The files of this folder have no I/O and no clock. `replicator.ts` connects them to the network, and
+ * `test/property/partition.test.ts` runs them through random crashes, pauses, splits and joins.
  */
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { Purge } from '../../store/memory-limit.ts'
@@ -40,17 +40,20 @@ const NO_NEW_EPOCH: NewEpoch = { ...NO_EPOCH, apartFrom: 0 }
 export class Partition {
   readonly number: number
   role: 'follower' | 'taking' | 'primary' = 'follower'
-  /** As a follower, this member has everything that the primary has, except for changes under way. */
+  /** As a follower, this member has everything that the primary has, except for the changes in flight. */
   isInSync = false
-  /** Others may have gone on without this member, and have not told it yet. */
+  /** The log may be outdated: after a stall or a restart, others may have continued without this member. */
   isDoubted = false
-  /** This member got its copy while it joined. No write has waited for it, so only the backups may have the last ones. */
+  /**
+   * This member received its copy while joining. Writes did not wait for it, so only the backups may have the last
+   * ones.
+   */
   wasUnawaited = false
-  /** Until the partition is taken over, reads may get the records that are here. */
+  /** Reads may be served from the local records while the takeover is still in progress. */
   mayAnswer = false
-  /** The highest epoch that this member has heard of. It refuses all lower ones. */
+  /** The highest epoch that this member has seen. It refuses all lower ones. */
   promised = NO_EPOCH
-  /** The last own epoch. */
+  /** The last epoch of this member. */
   epoch: NewEpoch = NO_NEW_EPOCH
   readonly log: LocalLog
   readonly progressTracker: ProgressTracker<Partition>
@@ -65,18 +68,18 @@ export class Partition {
     this.progressTracker = new ProgressTracker<Partition>(this, deps)
   }
 
-  /** Made on demand, because a member of a large mesh never takes most partitions. */
+  /** Created lazily, because a member of a large mesh never takes over most partitions. */
   get otherLogs(): LogRecovery<Partition> {
     this.#logRecovery ??= new LogRecovery<Partition>(this, this.#deps)
     return this.#logRecovery
   }
 
-  /** The epoch has begun, and the logs that were ahead then are merged. They have the last changes of the previous primary. */
+  /** The epoch has begun, and the logs that were ahead then, with the previous primary's last changes, are merged. */
   get isCaughtUp(): boolean {
     return this.role === 'primary' && !this.progressTracker.all.some(other => other.wasAhead && other.isMissing)
   }
 
-  /** All members have told what they have, and it is here. */
+  /** Syncing has ended: the logs of all members that may have newer records are merged. */
   get isComplete(): boolean {
     return this.role === 'primary' && !this.progressTracker.all.some(other => other.isMissing)
   }
@@ -88,14 +91,17 @@ export class Partition {
     )
   }
 
-  /** This process has led the log last, and no other primary has sent a part since. A log from the files does not count. */
+  /**
+   * This process was the last to lead the log, and no other primary has sent a part since. A log that was restored from
+   * files does not count.
+   */
   get isUnread(): boolean {
     return this.epoch !== NO_NEW_EPOCH && lastEpoch(this.log.history).member === this.#deps.self
   }
 
   /**
-   * This member has passed the partition to a follower that was in sync, and has heard of no later epoch. So it counts
-   * as in sync.
+   * This member handed the partition to an in-sync follower, and has seen no later epoch. Its copy then counts as in
+   * sync.
    */
   get isHandedOver(): boolean {
     return this.#handedOver === this.promised
@@ -103,22 +109,22 @@ export class Partition {
 
   // ── taking over ──
 
-  /** This member is first in rank. `others` are all members that may have entries. */
+  /** Starts a takeover, because this member is first in rank. `others` are all members that may have entries. */
   take(epoch: NewEpoch, others: readonly PeerId[]): void {
     if (others.length === 0 && this.promised === NO_EPOCH && this.log.isUnused) return this.#takeUnused(epoch)
     this.mayAnswer = this.#mayAnswerAlone(others)
     this.resign()
-    if (this.promised.member !== this.#deps.self) this.otherLogs.heardOf(this.promised)
+    if (this.promised.member !== this.#deps.self) this.otherLogs.observeForeignEpoch(this.promised)
     this.epoch = epoch
     this.promised = epoch
     this.role = 'taking'
     this.progressTracker.reset(others)
     for (const id of others) this.#deps.ask(this, id)
     this.#deps.progressed(this)
-    this.otherLogs.chooseIfHeard()
+    this.otherLogs.chooseIfAllReplied()
   }
 
-  /** The first member of a mesh takes all partitions, and none has ever had a record. The long way would slow its start. */
+  /** Fast path for the first member of a mesh, which takes all partitions, none of which has ever had a record. */
   #takeUnused(epoch: NewEpoch): void {
     this.epoch = epoch
     this.promised = epoch
@@ -126,19 +132,21 @@ export class Partition {
     this.#deps.progressed(this)
   }
 
-  /** This member is first in rank, and takes the partition later. `others` as in `take`. */
+  /** This member is first in rank, but the takeover is queued. `others` is as in `take`. */
   postpone(others: readonly PeerId[]): void {
     this.mayAnswer = this.#mayAnswerAlone(others)
     this.#deps.progressed(this)
   }
 
-  /** False while the previous primary is among `others`, even if it leaves. Its last writes may still be on their way. */
+  /**
+   * False while the previous primary is among `others`, even if it is leaving: its last writes may still be in flight.
+   */
   #mayAnswerAlone(others: readonly PeerId[]): boolean {
     const hasAll = (this.isInSync && !this.wasUnawaited) || this.role === 'primary'
     return hasAll && !this.isDoubted && !others.includes(this.promised.member)
   }
 
-  /** This member decides from now on. `lacked` and the result are as in `LocalLog.lead`. */
+  /** Makes this member the primary. `lacked` and the result are as in `LocalLog.lead`. */
   begin(lacked: number): number {
     this.role = 'primary'
     this.isDoubted = false
@@ -147,7 +155,7 @@ export class Partition {
     return this.log.lead(this.epoch, lacked)
   }
 
-  /** Another member is primary. The entries stay until it has merged them. */
+  /** Steps down to follower. The entries are kept until the next primary has merged them. */
   resign(): void {
     if (this.role === 'follower') return
     this.log.stopLeading()
@@ -157,14 +165,16 @@ export class Partition {
     this.#deps.progressed(this)
   }
 
-  /** Another member is first in rank now. After a split it is no follower, and may have later changes. */
+  /**
+   * Resigns because `next` is first in rank now. After a split, `next` is not a follower, and may have later changes.
+   */
   handOver(next: PeerId | undefined): void {
     if (next !== undefined && this.isComplete && this.progressTracker.isInSyncAt(next)) this.#handedOver = this.promised
     this.wasUnawaited = false
     this.resign()
   }
 
-  /** Messages may have been lost. The member is asked again when it has a link. */
+  /** Resets the member's progress, because messages may have been lost. It is queried again when the link is back. */
   linkLost(id: PeerId): void {
     const other = this.progressTracker.find(id)
     if (other === undefined) return
@@ -173,9 +183,9 @@ export class Partition {
   }
 
   /**
-   * This member stays first in rank, and others have joined or departed. Newcomers are asked before anything is
-   * decided, because they may have entries of their own. `placed`: members that have partitions from now on, so they
-   * may change records.
+   * Handles members that joined or departed while this one stays first in rank. Newcomers may have entries of their
+   * own, so their state is requested before anything is decided. `placed` are the members that have partitions from now
+   * on, and so may change records.
    */
   othersChanged(
     newcomers: readonly PeerId[],
@@ -185,49 +195,55 @@ export class Partition {
     const removed: readonly ReplicaProgress[] =
       departed.length === 0 ? NONE : this.progressTracker.all.filter(({ id }) => departed.includes(id))
     if (removed.length > 0) this.progressTracker.remove(other => removed.includes(other))
-    for (const id of newcomers) this.progressTracker.askAgain(id, placed.includes(id))
+    for (const id of newcomers) this.progressTracker.requestState(id, placed.includes(id))
     for (const other of this.progressTracker.all)
       if (other.phase === 'asked') other.mayBeNewer ||= placed.includes(other.id)
-    if (this.role === 'taking') this.otherLogs.chooseIfHeard()
+    if (this.role === 'taking') this.otherLogs.chooseIfAllReplied()
     const isUnchanged = removed.length + this.progressTracker.all.length === 0 && !this.progressTracker.has(0)
     if (this.role === 'primary' && !isUnchanged) this.progressTracker.ranksChanged()
   }
 
   // ── changes ──
 
-  /** A record of this primary has changed. */
+  /** Replicates a change that this member has applied as the primary. */
   changed({ backups, stamp }: Pick<Entry['record'], 'backups' | 'stamp'>): void {
     this.log.raiseStamp(stamp)
     this.progressTracker.changed(backups)
   }
 
-  /** A record of this primary or of its unread log was evicted. */
+  /** Records an eviction, which only a primary or a member with an unread log (`isUnread`) performs. */
   evicted(record: LostRecord): void {
     this.log.notePurged(purgeMarkOf(record))
     const positions = this.progressTracker.all.map(({ sent }) => sent)
     this.log.purged.list(record, positions)
-    this.progressTracker.tellAll()
+    this.progressTracker.notifyFollowers()
   }
 
-  /** Records of this primary were purged without a tombstone. `from`: the merged log that has purged them. */
+  /** Records and replicates purges of this primary. `from` is the merged log in which they happened, if any. */
   notePurged(purged: PurgeMark, from?: LogState): void {
     this.log.notePurged(purged, from)
-    this.progressTracker.tellAll()
+    this.progressTracker.notifyFollowers()
   }
 
-  /** A range tombstone has removed a record. The other side of a split may still have it when the tombstone has expired. */
+  /**
+   * Records a removal by a range tombstone as a purge, because the other side of a split may still have the record
+   * after the tombstone has expired.
+   */
   cleared(position: number, purge: Purge, isLate: boolean): void {
     const { log } = this
     this.recordPurged(position, purge)
     if (this.role !== 'primary') return log.purged.clearedAhead(purge)
     this.notePurged(purgeMarkOf(purge))
-    // A follower may have got the record without the tombstone, so it needs the digests.
+    // A follower may have received the record without the tombstone, so it needs the digests.
     if (isLate) log.purged.unlist()
   }
 
-  /** A record has left no tombstone. A log that has not followed up to it may still have an older record of the key. */
+  /**
+   * A record was removed without a tombstone. A log that ends before its position may still have an older one of the
+   * key.
+   */
   recordPurged(position: number, purge: Purge): void {
-    // A follower that still catches up cannot tell which of the later records were purged.
+    // A follower that is catching up cannot know yet which of the later records were purged.
     if (this.role !== 'follower' || position <= this.log.upTo) this.log.purged.ended(position, purge)
     else this.log.purged.purgedAhead(position, purge)
     this.progressTracker.notePurge(position, purge.backups)
@@ -235,23 +251,25 @@ export class Partition {
 
   // ── following ──
 
-  /** This member had the log when its process exited. Others may have gone on. */
+  /** Installs a log that was restored from files. Others may have continued since. */
   restored(state: LogState): void {
     this.isDoubted = true
     this.log.restore(state)
   }
 
-  /** Another member begins an epoch. False if this one has heard of a higher one. */
+  /**
+   * Promises another member to refuse all epochs below this one. Returns false if a higher one was already promised.
+   */
   promise(epoch: Epoch): boolean {
     if (!this.#accept(epoch)) return false
     this.isInSync = false
     return true
   }
 
-  /** Takes in the changes of the primary. */
+  /** Applies a part from the primary, unless its epoch is outdated. */
   followed(part: Part): Receipt {
     if (!this.#accept(part.epoch)) return 'refused'
-    // The primary has read this log, and may not know of the records that were evicted since.
+    // Records were evicted after this member resigned, perhaps after the primary read the log. Start from scratch.
     if (part.start !== undefined && this.isUnread && this.log.purged.last.position > this.log.upTo) this.dropped()
     const receipt = this.log.follow(part)
     if (receipt === 'behind') return receipt
@@ -263,12 +281,12 @@ export class Partition {
   #accept(epoch: Epoch): boolean {
     if (isBefore(epoch, this.promised)) return false
     if (!isSameEpoch(epoch, this.epoch)) this.resign()
-    // Each part brings an object of its own. Kept here, it would outlive a collection of young objects.
+    // Each part has its own epoch object. Keeping every one would make it survive a young-generation collection.
     if (!isSameEpoch(epoch, this.promised)) this.promised = epoch
     return true
   }
 
-  /** This member has no copy any more, because it is full. */
+  /** Drops the local copy, for lack of memory. */
   dropped(): void {
     this.log.giveUp()
     this.isInSync = false

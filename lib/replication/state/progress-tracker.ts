@@ -1,11 +1,13 @@
 /**
- * The other members of one partition, as its primary sees them: what each of them has, and what it gets next.
+ * Tracks the other members of one partition for its primary: how much of the log each has acknowledged, and which part
+ * it is sent next (replication.md P4, P6). Each member passes through these phases:
  *
  *   asked ─▶ heard ─┬─ its log has entries that this one lacks ─▶ merging ─┐
  *                   └──────────────────────────────────────────────────────┴─┬─ a replica ─▶ following
  *                                                                            └─ no replica ─▶ surplus ─▶ released
  *
- * `log-recovery.ts` copies and merges. This file takes over from there.
+ * A member is `asked` until it has reported the state of its log, and `heard` afterwards. `log-recovery.ts` copies and
+ * merges the logs, and then hands each member to `assignRole`.
  */
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { Copy } from '../../store/record.ts'
@@ -27,7 +29,7 @@ import {
 import { type Epoch, isSameEpoch, lastEpoch } from './history.ts'
 import type { LocalLog } from './local-log.ts'
 
-/** More than any record has. */
+/** An upper bound: no record has this many backups. */
 const RANKS_MAX = 16
 const NONE: readonly never[] = []
 const NO_GAP: LogGap = { after: 0, below: 0 }
@@ -52,21 +54,24 @@ export interface ProgressTrackerDeps<P> {
   readonly log: Log
   /** See `Topology.replicasOf`. */
   replicasOf(partition: number, backups?: number): readonly PeerId[]
-  /** Members that will have a higher rank in the table that comes next. They get the records before that. */
+  /** The members that rank higher in the next table. They receive the records in advance (replication.md P5). */
   nextReplicasOf(partition: number): readonly Ranked[]
   ask(partition: P, peer: PeerId): void
-  /** There is a part for this follower. `isUrgent`: it has a new write or no records, and must not wait behind copies. */
+  /**
+   * Schedules a part for this follower. `isUrgent`: the part has a new write or no records, and must not be queued
+   * behind bulk copies.
+   */
   follow(partition: P, peer: PeerId, isUrgent?: boolean): void
-  /** The role has changed, or the phase of another member. */
+  /** Called when the partition's role or another member's phase has changed. */
   progressed(partition: P): void
-  /** A follower has confirmed changes, and nothing else is new. */
+  /** Called instead of `progressed` when a follower has only acknowledged changes. */
   confirmed(partition: P): void
 }
 
 /** See the diagram above. `copying`: the new primary begins with the log of this member. */
 type Phase = 'asked' | 'heard' | 'copying' | 'merging' | 'following' | 'surplus' | 'released'
 
-/** Another member, as this primary sees it. */
+/** The replication state of one other member, as the primary tracks it. */
 export class ReplicaProgress {
   readonly id: PeerId
   phase: Phase = 'asked'
@@ -75,25 +80,29 @@ export class ReplicaProgress {
   /** Its log was ahead of the one with which this epoch began. */
   wasAhead = false
   state: LogState | undefined
-  /** The last position that its log shares with this one, and that of its entries that are known here. */
+  /** `since`: the fork of its log and the local one. `known`: the position up to which its entries are known here. */
   since = 0
   known = 0
   rank = -1
-  lack = NO_GAP
-  /** The entries of the log with which this primary begins, until all of them are here. */
+  /** The entries that it still has to be sent. */
+  gap = NO_GAP
+  /** While `copying`: the entries fetched so far. They are applied together when the last page arrives. */
   copied: readonly Entry[] = NONE
-  /** Until its log is merged: the records and the purges with which this primary began, if it has dropped some records. */
+  /**
+   * Set if this primary dropped records when it began, until this member's log is merged: the digests from before the
+   * drop, and the purge mark with which the epoch began.
+   */
   beforeDrop: { readonly held: ReadonlySet<number>; readonly purged: PurgeMark } | undefined
   start: Start | undefined
   sent = 0
-  /** The purges that it was told last. */
+  /** The purge mark that it was sent last. */
   purgedSent = NOTHING_PURGED
-  /** While it gets the log in several parts: the last position when the first one left. */
+  /** While it receives the log in several parts: the log's last position when the first part was sent. */
   end = NO_END
   held = 0
-  /** The position of the last purge that it has to confirm. */
+  /** The position of the last purge that it has to acknowledge. */
   lastPurge = 0
-  /** It has everything except for changes under way. */
+  /** It has everything except for the changes in flight. */
   isInSync = false
   isFull = false
 
@@ -102,7 +111,7 @@ export class ReplicaProgress {
     this.mayBeNewer = mayBeNewer
   }
 
-  /** It may have newer records, and its entries are not here yet. */
+  /** It may have newer records, which have not been merged yet. */
   get isMissing(): boolean {
     return this.mayBeNewer && this.phase !== 'following' && this.phase !== 'surplus' && this.phase !== 'released'
   }
@@ -129,12 +138,12 @@ export class ProgressTracker<P extends Primary> {
     return this.find(id)?.phase
   }
 
-  /** The members whose state this one waits for. */
+  /** The members that have not reported the state of their log yet. */
   get awaited(): readonly PeerId[] {
     return this.all.filter(({ phase }) => phase === 'asked').map(({ id }) => id)
   }
 
-  /** An epoch begins with these members, or ends with none. */
+  /** Starts over with these members when an epoch begins, or with none when it ends. */
   reset(ids: readonly PeerId[]): void {
     this.all = ids.length === 0 ? NONE : ids.map(id => new ReplicaProgress(id, true))
   }
@@ -143,21 +152,24 @@ export class ProgressTracker<P extends Primary> {
     this.all = this.all.filter(other => !isRemoved(other))
   }
 
-  /** A member that has no rank still holds entries. */
+  /** A member has reported surplus records. Requests the state of its log, unless it is already tracked. */
   heldBy(id: PeerId): void {
-    if (this.#primary.role === 'primary' && this.find(id) === undefined) this.askAgain(id, false)
+    if (this.#primary.role === 'primary' && this.find(id) === undefined) this.requestState(id, false)
   }
 
-  /** `isJoining`: it will be a replica. While it was cut off, it may have taken the partition. */
+  /**
+   * Resumes after a link has come up. `isJoining`: the member will be a replica. It is queried even if it is not
+   * tracked, because it may have taken the partition while it was cut off.
+   */
   linked(id: PeerId, isJoining = false): void {
     const other = this.find(id)
-    if (other === undefined && isJoining) this.askAgain(id, false)
+    if (other === undefined && isJoining) this.requestState(id, false)
     else if (other?.phase === 'asked') this.#deps.ask(this.#primary, id)
     // It became a replica before it had a link.
     else if (other !== undefined) this.#deps.follow(this.#primary, id)
   }
 
-  askAgain(id: PeerId, mayBeNewer: boolean): void {
+  requestState(id: PeerId, mayBeNewer: boolean): void {
     const known = this.find(id)
     if (known?.phase === 'asked') {
       known.mayBeNewer ||= mayBeNewer
@@ -174,14 +186,14 @@ export class ProgressTracker<P extends Primary> {
 
   // ── roles ──
 
-  giveRole(other: ReplicaProgress): void {
+  assignRole(other: ReplicaProgress): void {
     const state = other.state as LogState
     other.beforeDrop = undefined
     const rank = this.has(0) ? this.#rankOf(other.id) : -1
     const isReplica = rank >= 0 && this.has(rank)
-    if (isReplica && (state.last === 0 || state.depth >= rank)) this.#lead(other, rank, state)
-    // A log without records may still know of purges. Unless it is released, they would remove old records many epochs
-    // later.
+    if (isReplica && (state.last === 0 || state.depth >= rank)) this.#startFollowing(other, rank, state)
+    // A log without records may still have purge marks. It has to be released too, or those would remove old records
+    // many epochs later.
     else if (state.last === 0 && state.purged.position === 0) this.remove(one => one === other)
     else {
       other.phase = 'surplus'
@@ -191,11 +203,11 @@ export class ProgressTracker<P extends Primary> {
     this.progressed()
   }
 
-  #lead(other: ReplicaProgress, rank: number, state: LogState, isWrite = false): void {
+  #startFollowing(other: ReplicaProgress, rank: number, state: LogState, isWrite = false): void {
     const hasAll = state.depth <= rank
     other.phase = 'following'
     other.rank = rank
-    other.lack = { after: other.since, below: hasAll ? 0 : state.depth }
+    other.gap = { after: other.since, below: hasAll ? 0 : state.depth }
     other.start = { fork: other.since, depth: rank, history: this.#primary.log.history }
     other.sent = hasAll ? other.since : 0
     other.held = 0
@@ -203,15 +215,18 @@ export class ProgressTracker<P extends Primary> {
     this.#deps.follow(this.#primary, other.id, isWrite || this.#lacksNothing(other, state))
   }
 
-  /** A follower that was asked again answers no reads until its next part. An empty one must not wait behind copies. */
-  #lacksNothing({ rank, lack }: ReplicaProgress, { history }: LogState): boolean {
+  /**
+   * Whether the follower's next part has no records. A follower that was queried again serves no reads until that part
+   * arrives, so an empty one must not be queued behind bulk copies.
+   */
+  #lacksNothing({ rank, gap }: ReplicaProgress, { history }: LogState): boolean {
     if (!isSameEpoch(lastEpoch(history), this.#primary.epoch)) return false
     const { store } = this.#deps
-    const hasOlderRecords = store.countOf(this.#number, lack.below) >= store.countOf(this.#number, rank)
-    return hasOlderRecords && !store.hasChanges(this.#number, rank, lack.after)
+    const hasOlderRecords = store.countOf(this.#number, gap.below) >= store.countOf(this.#number, rank)
+    return hasOlderRecords && !store.hasChanges(this.#number, rank, gap.after)
   }
 
-  /** The log has changes or purges that a member of this rank needs (replication.md P7). */
+  /** Whether the log has changes or purges that a member of this rank needs (replication.md P7). */
   has(rank: number): boolean {
     const { position, backups } = this.#primary.log.purged.last
     return (position > 0 && rank <= backups) || this.#deps.store.hasChanges(this.#number, rank, 0)
@@ -223,92 +238,96 @@ export class ProgressTracker<P extends Primary> {
     return this.#deps.replicasOf(this.#number).indexOf(id)
   }
 
-  /** Each replica that the records need follows. */
-  callReplicas(): void {
+  /** Starts or resumes replication to each current or future replica that the records need. */
+  replicateToAll(): void {
     if (!this.has(0)) return
     const replicas = this.#deps.replicasOf(this.#number)
-    for (let rank = 1; rank < replicas.length && this.has(rank); rank++) this.#call(replicas[rank] as PeerId, rank)
-    for (const { id, rank } of this.#deps.nextReplicasOf(this.#number)) if (this.has(rank)) this.#call(id, rank)
+    for (let rank = 1; rank < replicas.length && this.has(rank); rank++)
+      this.#replicateTo(replicas[rank] as PeerId, rank)
+    for (const { id, rank } of this.#deps.nextReplicasOf(this.#number)) if (this.has(rank)) this.#replicateTo(id, rank)
   }
 
-  /** A replica that is not known here has told that it is empty. */
-  #call(id: PeerId, rank: number, isWrite = false): void {
+  /** Replicates to one replica. An untracked one has reported an empty log, so it follows from the start. */
+  #replicateTo(id: PeerId, rank: number, isWrite = false): void {
     const known = this.find(id)
     if (known === undefined) {
       const other = new ReplicaProgress(id, false)
       this.all = [...this.all, other]
-      this.#lead(other, rank, EMPTY_LOG, isWrite)
-      // With the first record of a partition, the follower lacks only a change under way.
+      this.#startFollowing(other, rank, EMPTY_LOG, isWrite)
+      // If this is the partition's first record, the follower lacks only the change in flight.
       other.isInSync = isWrite && this.#deps.store.countOf(this.#number, rank) === 1
     } else if (known.phase === 'following' && (isWrite || this.#hasPartFor(known)))
       this.#deps.follow(this.#primary, id, isWrite)
   }
 
-  /** A record with so many backups has changed. */
+  /** Schedules a part for each replica of a changed record with this number of backups. */
   changed(backups: number): void {
     const replicas = this.#deps.replicasOf(this.#number)
     for (let rank = 1; rank <= backups && rank < replicas.length; rank++)
-      this.#call(replicas[rank] as PeerId, rank, true)
+      this.#replicateTo(replicas[rank] as PeerId, rank, true)
     for (const { id, rank } of this.#deps.nextReplicasOf(this.#number))
-      if (rank <= backups) this.#call(id, rank, replicas.length <= backups)
+      if (rank <= backups) this.#replicateTo(id, rank, replicas.length <= backups)
   }
 
-  /** A record with so many backups was purged. These backups may have an older one until they confirm this position. */
+  /**
+   * A record with this number of backups was purged. Each of them may have an older record of the key until it
+   * acknowledges this position.
+   */
   notePurge(position: number, backups: number): void {
     for (const other of this.all)
       if (other.phase === 'following' && other.rank <= backups) other.lastPurge = Math.max(other.lastPurge, position)
   }
 
-  /** A record was purged, and each follower has to hear of it. */
-  tellAll(): void {
+  /** Schedules a part for every follower, to replicate the last purge. */
+  notifyFollowers(): void {
     this.notePurge(this.#last, this.#primary.log.purged.last.backups)
     for (const { id, phase } of this.all) if (phase === 'following') this.#deps.follow(this.#primary, id)
   }
 
-  /** The table has changed. A member that has another rank now begins again. */
+  /** Applies a new table. A member whose rank has changed is queried again, and starts over. */
   ranksChanged(): void {
     for (const { id, phase, rank } of this.all)
-      if ((phase === 'following' || phase === 'surplus') && this.#rankOf(id) !== rank) this.askAgain(id, false)
-    this.callReplicas()
+      if ((phase === 'following' || phase === 'surplus') && this.#rankOf(id) !== rank) this.requestState(id, false)
+    this.replicateToAll()
     this.progressed()
   }
 
   // ── parts ──
 
-  /** The next changes for this member. Undefined if there are none. */
+  /** Builds the next part for this member, and counts it as sent. Undefined if there is nothing to send. */
   partFor(id: PeerId, bytesMax: number, copy?: Copy): Part | undefined {
     const other = this.find(id)
     if (other?.phase === 'released') return releaseOf(this.#number, this.#primary.epoch)
     if (other?.phase !== 'following' || other.isFull || !this.#hasPartFor(other)) return undefined
     const digests = this.#digestsFor(other)
-    const { start, rank, lack, sent, end } = other
+    const { start, rank, gap, sent, end } = other
     const { number: partition, epoch } = this.#primary
     const { stamp, purged } = this.#primary.log
     const page = { rank, from: sent, bytesMax: pageBytesMax(sent, end, bytesMax), copy }
-    const { entries, isComplete } = this.#deps.log.read(this.#number, lack, page)
+    const { entries, isComplete } = this.#deps.log.read(this.#number, gap, page)
     const evicted = purged.listedSince(sent)
     const position = isComplete ? this.#last : (entries.at(-1) as Entry).position
     other.start = undefined
     other.sent = position
     other.end = isComplete ? NO_END : Math.min(end, this.#last)
-    // Otherwise each change of a key would bring the ids of all its open writes again.
-    if (isComplete) other.lack = { after: position, below: 0 }
+    // Advance the gap, or each change of a key would resend the ids of all its open writes.
+    if (isComplete) other.gap = { after: position, below: 0 }
     const purges = start === undefined && purged.last === other.purgedSent ? undefined : purged.last
     other.purgedSent = purged.last
     return { partition, epoch, start, digests, evicted, entries, position, isComplete, stamp, purged: purges }
   }
 
-  /** The last entries may have expired meanwhile. Then the follower still has to confirm their positions. */
+  /** Even if the last entries have expired meanwhile, the follower still has to acknowledge their positions. */
   #hasPartFor({ start, sent, end }: ReplicaProgress): boolean {
     return start !== undefined || this.#last > sent || this.#primary.log.purged.last.position > sent || end !== NO_END
   }
 
-  /** The follower may have records that were purged here, and whose eviction is no longer listed. */
+  /** The digests of all records, if the follower may have purged records that are no longer listed by name. */
   #digestsFor({ sent, rank }: ReplicaProgress): readonly number[] | undefined {
     return this.#primary.log.purged.isListedSince(sent) ? undefined : this.#deps.log.digestsIn(this.#number, rank)
   }
 
-  /** The answer of a follower to a part. */
+  /** Handles a follower's receipt for a part. */
   received(id: PeerId, part: Pick<Part, 'epoch' | 'position' | 'isComplete'>, receipt: Receipt): void {
     const { epoch, position, isComplete } = part
     const other = this.find(id)
@@ -317,12 +336,14 @@ export class ProgressTracker<P extends Primary> {
     if (other.phase === 'released') {
       this.remove(one => one === other)
       // A record may have been written meanwhile that needs this member again.
-      this.callReplicas()
-    } else if (receipt === 'behind') this.askAgain(id, false)
-    // The answer is outdated if the follower begins anew. It may have sent `capacityFreed` since, and sends that only once.
+      this.replicateToAll()
+    } else if (receipt === 'behind') this.requestState(id, false)
+    // If the follower is starting over, the receipt is outdated. It may have sent `capacityFreed` since, which it does
+    // only once.
     else if (receipt === 'full') other.isFull = other.phase === 'following' && other.start === undefined
     else if (other.phase === 'following') {
-      // An entry that the follower still lacks may have been at a lower position before its last change.
+      // Only a complete part acknowledges a position: an entry that the follower still lacks may have been at a lower
+      // position before its last change.
       if (isComplete) other.held = position
       else this.#deps.follow(this.#primary, id)
       other.isInSync = isComplete
@@ -332,18 +353,18 @@ export class ProgressTracker<P extends Primary> {
     this.progressed()
   }
 
-  /** Tells those who wait for copies. */
+  /** Releases surplus members where possible, and notifies the calls that wait for this partition. */
   progressed(): void {
     this.#releaseSurplus()
     this.#deps.progressed(this.#primary)
   }
 
-  /** A member drops the records that it need not keep, as soon as the replicas before it have them. */
+  /** Lets each member drop its surplus records, once the replicas that rank before it have them. */
   #releaseSurplus(): void {
     for (const other of this.all) {
       const { phase, rank, sent } = other
       if (phase !== 'surplus' || !this.#isHeldBefore(rank > 0 ? rank : RANKS_MAX, sent)) continue
-      if (rank > 0 && this.has(rank)) this.#lead(other, other.rank, other.state as LogState)
+      if (rank > 0 && this.has(rank)) this.#startFollowing(other, other.rank, other.state as LogState)
       else other.phase = 'released'
       this.#deps.follow(this.#primary, other.id)
     }
@@ -351,7 +372,7 @@ export class ProgressTracker<P extends Primary> {
 
   // ── copies ──
 
-  /** The followers before this rank have all changes up to this position, or have no capacity. */
+  /** Whether each follower that ranks before `end` has all changes up to this position, or is full. */
   #isHeldBefore(end: number, position: number): boolean {
     const replicas = this.#deps.replicasOf(this.#number)
     for (let rank = 1; rank < end && rank < replicas.length && this.has(rank); rank++) {
@@ -368,10 +389,10 @@ export class ProgressTracker<P extends Primary> {
     return held >= position || (held >= lastPurge && !this.#deps.store.hasChanges(this.#number, rank, held))
   }
 
-  /** The position that this follower has confirmed. Undefined if it does not follow now. */
+  /** The position that this follower has acknowledged. Undefined if it is not following. */
   heldOf(id: PeerId): number | 'full' | undefined {
     const other = this.find(id)
-    // The records may have expired. Then an empty replica lacks nothing, and is never called.
+    // If the records have expired, an empty replica lacks nothing, and is never sent a part.
     if (other === undefined && !this.has(this.#rankOf(id))) return this.#last
     if (other?.isFull === true) return 'full'
     return other?.phase === 'following' ? other.held : undefined
@@ -382,13 +403,16 @@ export class ProgressTracker<P extends Primary> {
     return other?.phase === 'following' && other.isInSync
   }
 
-  /** Each needed follower has the records, or has no capacity. Changes under way count as held, unless one is late. */
+  /**
+   * Whether each required follower has the records, or is full. Changes in flight count as held, unless a member is
+   * late.
+   */
   isBackedUp(isLate: (id: PeerId) => boolean): boolean {
     const replicas = this.#deps.replicasOf(this.#number)
     return replicas.length > 1 && this.#isHeldBefore(RANKS_MAX, this.all.some(({ id }) => isLate(id)) ? this.#last : 0)
   }
 
-  /** The members that get a higher rank soon have the records for it, or have no capacity. */
+  /** Whether each member that ranks higher in the next table has the records for that rank, or is full. */
   isPrepared(): boolean {
     const isReady = ({ id, rank }: Ranked): boolean =>
       !this.has(rank) || this.isInSyncAt(id) || this.find(id)?.isFull === true
@@ -399,7 +423,7 @@ export class ProgressTracker<P extends Primary> {
   copiesOf(position: number, wanted: number): { readonly held: number; readonly needed: number } {
     const replicas = this.#deps.replicasOf(this.#number, wanted)
     const needed = Math.max(0, Math.min(wanted, replicas.length - 1))
-    // A follower lacks nothing if no record has so many backups.
+    // A follower lacks nothing if no record has enough backups to reach its rank.
     const hasAll = (rank: number): boolean =>
       !this.has(rank) || this.#isHeldBy(replicas[rank] as PeerId, rank, position)
     let held = 0
@@ -407,14 +431,14 @@ export class ProgressTracker<P extends Primary> {
     return { held, needed }
   }
 
-  /** The follower was full a minute ago. */
+  /** Retries a follower that was full, after its backoff. */
   retryFullBackup(id: PeerId): void {
-    if (this.#primary.role === 'primary' && this.find(id)?.isFull === true) this.askAgain(id, false)
+    if (this.#primary.role === 'primary' && this.find(id)?.isFull === true) this.requestState(id, false)
   }
 
-  /** The follower has given its copy up, and has capacity for it now. */
+  /** Restarts the transfer to a follower that dropped its copy, and has memory for it again. */
   capacityFreed(id: PeerId): void {
-    if (this.#primary.role === 'primary' && this.find(id)?.phase === 'following') this.askAgain(id, false)
+    if (this.#primary.role === 'primary' && this.find(id)?.phase === 'following') this.requestState(id, false)
   }
 
   get #last(): number {

@@ -1,20 +1,20 @@
 /**
- * The records of one log that were purged without a tombstone: evicted, expired or cleared (replication.md P7).
+ * Tracks the records of one log that were purged: evicted, expired or cleared without a tombstone (replication.md P7).
  *
  * A purged record leaves no tombstone, so its key is forgotten. Each cache keeps a mark instead: the log position of
  * its last purge (`purgedSince`), and the highest version purged (`mayBePurged`). If a replica diverged before that
  * position and offers an unknown record at or below that version, the record may be a deleted one, and is dropped.
  * With one mark for all caches, the evictions of a full cache would remove the values of the others after each split.
  *
- * Followers hear of the last evictions by name. One that lags further gets the digests of all records, and drops the
- * others.
+ * Followers are sent the most recent evictions by name. One that lags further is sent the digests of all records, and
+ * drops those that are not among them.
  */
 import type { Purge } from '../../store/memory-limit.ts'
 import { type EvictedRecord, type LogState, NOTHING_PURGED, type PurgeMark } from './entries.ts'
 import { knownUpTo } from './history.ts'
 
 const LISTED_MAX = 64
-/** Beyond that, the caches with the oldest purges share one version. */
+/** Maximum number of caches with a mark of their own. Those with the lowest purged versions share one. */
 const CACHES_MAX = 8
 const NONE: readonly never[] = []
 
@@ -25,40 +25,42 @@ interface Evicted extends EvictedRecord {
 export class PurgeMarks {
   last = NOTHING_PURGED
   /**
-   * The records that a follower has cleared ahead of its primary. They have no position yet: the log may grow, and change
-   * hands, before the primary sweeps.
+   * The records that this follower has cleared ahead of its primary. They have no position yet, because the log may
+   * grow or get another primary before the primary sweeps them.
    */
   #cleared = NOTHING_PURGED
-  /** The records that have expired behind the last complete part of a follower. They count from the next one on. */
+  /**
+   * The records that expired at positions after this follower's last complete part. They count from the next one on.
+   */
   #purgedAhead = NOTHING_PURGED
-  /** The last log whose purges a merge has noted, and what `last` would be without them. */
+  /** The last merged log whose purges were recorded here, and what `last` would be without them. */
   #merged: { readonly log: LogState; without: PurgeMark } | undefined
   #listed: readonly Evicted[] = NONE
-  /** All purges behind this position are listed. */
+  /** All purges after this position are listed by name. */
   #listedFrom = 0
 
-  /** The evictions behind this position, as far as they are listed. */
+  /** The listed evictions after this position. */
   listedSince(position: number): readonly Evicted[] {
     return this.#listed.length === 0 ? NONE : this.#listed.filter(evicted => evicted.position > position)
   }
 
-  /** The list names all records that were purged behind this position. */
+  /** Whether the list names every record that was purged after this position. */
   isListedSince(position: number): boolean {
     return this.#listedFrom <= position
   }
 
   /**
-   * The purges that may count against the records of this log. Those of a merged log do not, if it has them too. The merged
-   * one may be its backup, which hears of all purges, and lacks the records with fewer backups.
+   * The purges that apply to the records of `other`. Those of the last merged log are excluded if `other` knows them
+   * too. The merged log may be its backup, which knows all purges but never had the records with fewer backups.
    */
   against(other: LogState): PurgeMark {
     if (this.#merged === undefined) return this.last
     const { log, without } = this.#merged
-    // A follower that has cleared a record ahead of its primary notes the purge at a position that both logs have.
+    // A follower that cleared a record ahead of its primary records the purge at a position that both logs have.
     return log.purged.position <= knownUpTo(other, log) && covers(other.purged, log.purged) ? without : this.last
   }
 
-  /** These purges happen at this position, even if the log that they come `from` has had them at an earlier one. */
+  /** Records purges at this position, even if the merged log that they come `from` had them at an earlier one. */
   note({ caches, stamp, backups }: PurgeMark, position: number, from?: LogState): void {
     const moved = {
       position,
@@ -67,7 +69,7 @@ export class PurgeMarks {
       backups
     }
     if (from === undefined) return this.#add(moved)
-    // Only the noted purges matter. A backup may have cleared older records of another cache ahead of its primary.
+    // Only the recorded purges matter. A backup may have cleared older records of another cache ahead of its primary.
     this.#merged = { log: { ...from, purged: { ...from.purged, caches } }, without: this.against(from) }
     this.last = joined(this.last, moved)
   }
@@ -77,14 +79,17 @@ export class PurgeMarks {
     if (this.#merged !== undefined) this.#merged.without = joined(this.#merged.without, purged)
   }
 
-  /** This member goes on with another log, which has these purges. */
+  /** Replaces the marks with those of an adopted log. */
   adopt(purged: PurgeMark): void {
     this.last = purged
     this.#purgedAhead = NOTHING_PURGED
     this.#merged = undefined
   }
 
-  /** Lists the last purged record by name. It forgets the names that all followers have got, as their positions tell. */
+  /**
+   * Lists the last purged record by name. Drops the names that all followers were sent, going by their `sent`
+   * positions.
+   */
   list({ namespace, key, stamp }: EvictedRecord, sent: readonly number[]): void {
     const { position } = this.last
     this.#listedFrom = Math.max(this.#listedFrom, Math.min(position, ...sent))
@@ -96,13 +101,13 @@ export class PurgeMarks {
     else this.#listed = listed.length === 0 ? [last] : [...listed, last]
   }
 
-  /** Each follower that has not heard of the last purge gets the digests. */
+  /** Empties the list, so that each follower that has not been sent the last purge gets the digests. */
   unlist(): void {
     this.#listed = NONE
     this.#listedFrom = this.last.position
   }
 
-  /** The record at this position was purged, and is not listed. */
+  /** Records a purge at the record's own position, without listing its name. */
   ended(position: number, purge: Purge): void {
     this.#add(purgeMarkOf(purge, position))
     this.#listedFrom = Math.max(position, this.#listedFrom)
@@ -112,7 +117,7 @@ export class PurgeMarks {
     this.#purgedAhead = joined(this.#purgedAhead, purgeMarkOf(purge, position))
   }
 
-  /** A follower has got a complete part. Its primary would tell of these purges only with the next change. */
+  /** Applies the pending purges after a complete part. The primary would report them only with its next change. */
   partCompleted(): void {
     if (this.#purgedAhead.position > 0) this.#add(this.#purgedAhead)
     this.#purgedAhead = NOTHING_PURGED
@@ -122,7 +127,7 @@ export class PurgeMarks {
     this.#cleared = joined(this.#cleared, purgeMarkOf(purge))
   }
 
-  /** A follower that becomes primary notes these purges. */
+  /** Removes and returns the clears ahead of the primary, which a follower records as purges when it takes over. */
   takeCleared(): PurgeMark {
     const cleared = this.#cleared
     this.forgetCleared()
@@ -133,13 +138,16 @@ export class PurgeMarks {
     this.#cleared = NOTHING_PURGED
   }
 
-  /** The primary has told what was purged. This log had followed it up to `upTo`. */
+  /** Adds the purge mark that the primary has sent. This log was complete up to `upTo` before that part. */
   followed(purged: PurgeMark, upTo: number): void {
     if (purged.position > upTo && covers(purged, this.#cleared)) this.forgetCleared()
     if (purged.position > 0) this.#add(purged)
   }
 
-  /** Another log goes on from this fork, and uses the later positions anew. Its primary has heard of these purges. */
+  /**
+   * Moves all later purges back to the fork, because the primary's log reuses the positions after it. That primary
+   * already knows these purges.
+   */
   cut(fork: number): void {
     this.#purgedAhead = NOTHING_PURGED
     this.#merged = undefined
@@ -158,13 +166,13 @@ export function purgeMarkOf({ namespace, stamp, backups }: Purge, position = 0):
   return { position, caches: [{ namespace, stamp, position }], stamp: 0, backups }
 }
 
-/** The purges that a log with this fork has not heard of. It has dropped the records of all earlier ones. */
+/** The purges after the fork. The other log has already dropped the records of all earlier ones. */
 export function purgedSince(purged: PurgeMark, fork: number): PurgeMark {
   if (purged.position <= fork) return NOTHING_PURGED
   return { ...purged, caches: purged.caches.filter(({ position }) => position > fork) }
 }
 
-/** The purges in the part that a log with this fork shares. */
+/** The purges up to the fork, in the prefix that both logs share. */
 export function purgedUpTo(purged: PurgeMark, fork: number): PurgeMark {
   if (fork === 0) return NOTHING_PURGED
   if (purged.position <= fork) return purged
@@ -181,17 +189,17 @@ function covers(purged: PurgeMark, { caches, stamp }: PurgeMark): boolean {
   return purged.stamp >= stamp && caches.every(purge => mayBePurged(purged, purge))
 }
 
-/** The purges of both, at the later position. */
+/** The union of two marks, with the higher version and the later position for each cache. */
 export function joined(a: PurgeMark, b: PurgeMark): PurgeMark {
   const caches = a.caches.slice()
   for (const purge of b.caches) {
-    const place = caches.findIndex(({ namespace }) => namespace === purge.namespace)
-    const known = caches[place]
+    const index = caches.findIndex(({ namespace }) => namespace === purge.namespace)
+    const known = caches[index]
     if (known === undefined) caches.push(purge)
     else {
       const stamp = Math.max(known.stamp, purge.stamp)
       const position = Math.max(known.position, purge.position)
-      caches[place] = { namespace: purge.namespace, stamp, position }
+      caches[index] = { namespace: purge.namespace, stamp, position }
     }
   }
   const latestOther =

@@ -10,7 +10,7 @@ import { ManualClock } from '../cluster/rpc/manual-clock.ts'
 
 /** More than the stack can hold, if each fetch were to begin the next one. */
 const MANY = 30_000
-const LACK = { after: 0, below: 0 }
+const GAP = { after: 0, below: 0 }
 
 function start(begin: () => void) {
   const clock = new ManualClock()
@@ -25,7 +25,7 @@ function start(begin: () => void) {
       clock,
       client,
       stats: new Stats(),
-      pace: new RateLimiter(clock, 1e9),
+      rateLimiter: new RateLimiter(clock, 1e9),
       hasCallers: () => false
     })
   )
@@ -34,7 +34,7 @@ function start(begin: () => void) {
     const progressTracker = fake<Partition['progressTracker']>({ find: () => other })
     return fake<Partition>({ number, promised: { stamp: 1, member: 'self' }, progressTracker })
   })
-  for (const partition of partitions) logFetcher.fetch(partition, 'peer', LACK)
+  for (const partition of partitions) logFetcher.fetch(partition, 'peer', GAP)
   return { clock, logFetcher, partitions }
 }
 

@@ -10,7 +10,7 @@ function queueAmong(others: number, kept = [1], passing = [2, 3, 4, 5, 6]) {
   const queue = new TakeoverQueue({
     clock: world.clockOf(new Process('a', 0)),
     countOthers: () => others,
-    isAsking: partition => asking.has(partition)
+    isAwaitingReplies: partition => asking.has(partition)
   })
   const taken: (readonly number[])[] = []
   queue.add(kept, passing, partitions => taken.push(partitions))
@@ -33,7 +33,7 @@ it('takes many passing partitions later and in slices, and leaves out those that
 
 it('takes the partitions for which callers wait at the end of the turn, together', async () => {
   const { world, queue, taken } = queueAmong(8_192)
-  for (const partition of [6, 1, 4]) queue.want(partition)
+  for (const partition of [6, 1, 4]) queue.prioritize(partition)
   await world.run(0)
   expect(taken.slice(1)).toEqual([[6, 4]])
   await world.run(1_000)
