@@ -1,17 +1,17 @@
 /**
- * The disk as a follower of this member: what do the files lack?
+ * Treats the disk as a follower of this member's logs, and finds the changes that the files lack (persistence.md D1).
  *
- * Nothing waits in a queue, and no write knows of the disk. For each partition there is the position up to which the files
- * have its log. The records behind it are all that they lack, so several changes of one key are written once. A slow disk
- * only lags behind.
+ * Changes are not queued, and the write path does not involve the disk. For each partition, this module keeps the
+ * position up to which the files have its log. They lack only the records after it, so several changes of one key are
+ * written once, and a slow disk only lags behind.
  *
- *   position of the files ─┬─ the log has grown ──────▶ the records behind the position
- *                          └─ it has another past ────▶ the whole partition again
+ *   position of the files ─┬─ the log has grown ──────▶ the records after the position
+ *                          └─ the log was truncated ──▶ the whole partition again
  *
- * A new file gets all partitions once more, a few at a time. Until it has them, the older files count too.
+ * A new file receives all partitions again, a few at a time. Until it has them, the older files are still needed.
  *
- * A cache with `persist: false` is left out. So is one that this member knows nothing of, because it may be such a cache.
- * Then the files do not have the whole log, and say so.
+ * A cache with `persist: false` is left out. So is a cache whose setting is unknown, because it may be such a cache.
+ * The files then lack a part of the log, and store it without a history (`#claimOf`).
  */
 
 import { PARTITIONS } from '../../cluster/placement/hash.ts'
@@ -26,7 +26,7 @@ import { NO_END, pageBytesMax, type RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import type { DiskChanges, DiskPart } from './frame.ts'
 
-/** The event loop is busy for a millisecond or two with so much. */
+/** A frame of this size blocks the event loop for a millisecond or two. */
 const FRAME_BYTES_MAX = 96 * 1024
 const PARTS_MAX = 1_024
 /** With more dropped records than this, the whole partition is written again. */
@@ -70,7 +70,7 @@ export class DiskFollower {
     })
   }
 
-  /** Everything that is here has come from the files. They end in the middle of a new copy of the `unfinished` partitions. */
+  /** Marks the restored logs as written. The files end in the middle of a new copy of each `unfinished` partition. */
   restored(unfinished: Iterable<number>): void {
     // These keys may have got new values later in the files.
     this.#dropped.clear()
@@ -84,14 +84,14 @@ export class DiskFollower {
     for (const partition of unfinished) this.#logs[partition] = undefined
   }
 
-  /** A new file begins. It needs everything once. */
+  /** A new file has begun, so everything has to be written to it once. */
   fileBegan(): void {
     this.#inFile.fill(IN_FILE.nothing)
     this.#tombstones = Number.NEGATIVE_INFINITY
     this.#deps.store.changeFeed?.checkpoints?.writeAllAgain()
   }
 
-  /** The files are gone, or have too much. */
+  /** Rewrites everything, because the files were removed, or have the wrong set of caches. */
   writeAllAgain(): void {
     this.#logs.fill(undefined)
     this.fileBegan()
@@ -116,7 +116,7 @@ export class DiskFollower {
     return checkpoints.length + tombstones.length + parts.length === 0 ? undefined : { checkpoints, tombstones, parts }
   }
 
-  /** They come before the parts, because only a checkpoint tells of a change that a part has dropped. */
+  /** Checkpoints are written before the parts, because only a checkpoint records a change that a part has dropped. */
   #checkpoints(): { readonly checkpoints: readonly Uint8Array[]; readonly isFull: boolean } {
     const checkpoints: Uint8Array[] = []
     for (let bytes = 0; bytes < FRAME_BYTES_MAX; ) {
@@ -128,12 +128,12 @@ export class DiskFollower {
     return { checkpoints, isFull: true }
   }
 
-  /** Partitions that need the older files, one after the other. Undefined if there are none. */
+  /** The next parts for compaction, of partitions that still depend on older files. Undefined if there are none. */
   rest(): readonly DiskPart[] | undefined {
     if (!this.#inFile.includes(IN_FILE.nothing) && !this.#inFile.includes(IN_FILE.beginning)) return undefined
     const parts = this.#parts(0, partition => {
       if (this.#inFile[partition] === IN_FILE.nothing) {
-        // An empty partition begins anew too, because a change counts only behind a whole part.
+        // An empty partition is reset too, because the replay applies a change only after a part with `isWhole`.
         this.#logs[partition] = undefined
         if (!this.#hasChanged(partition)) this.#inFile[partition] = IN_FILE.all
       }
@@ -146,8 +146,8 @@ export class DiskFollower {
     const last = this.#deps.store.lastPosition(partition)
     if (last === 0 && this.#positions[partition] === 0) return false
     const { replicator, topology } = this.#deps
-    // If only the files have it, they must hear that it was purged. But they keep what a leaving member gives to others,
-    // because those may have no disk.
+    // A partition that only the files still have must be dropped from them. But they keep what a leaving member hands
+    // over, because the receivers may have no disk.
     if (last === 0 && topology.state === 'leaving') return false
     const isSame =
       this.#positions[partition] === last && this.#logs[partition]?.history === replicator.historyOf(partition)

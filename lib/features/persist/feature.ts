@@ -1,4 +1,4 @@
-/** The disk: a member writes its records to files, and brings them back after a restart (`persistence.ts`). */
+/** Persistence: a member writes its records to files, and restores them after a restart (`persistence.ts`). */
 
 import type { Disk } from '../../base/ports/disk.ts'
 import type { MakeFeature } from '../../member/build-member.ts'

@@ -1,10 +1,10 @@
 /**
- * The frames in the files of a member. Each one has what has changed since the one before.
+ * The format of the frames in a member's files. Each frame has the changes since the previous one.
  *
- *     wire version u8 · placement · mesh clock · placement id · members · checkpoints · range tombstones · parts of logs
+ *   wire version u8 · placement · mesh clock · placement id · members · checkpoints · range tombstones · parts of logs
  *
- * Records, tombstones and states have the same bytes as in messages, so they have a wire version too. A member starts
- * without its files if a later release has written them, or if keys lie in other partitions than when they were written.
+ * Records, tombstones and log states are encoded as in messages, so frames have a wire version too. A member ignores
+ * its files if a later release has written them, or if keys now map to other partitions.
  */
 import { ByteWriter } from '../../base/bytes.ts'
 import {
@@ -31,11 +31,11 @@ const FRAME = {
   atMs: real,
   /** Since when the mesh had served without a break. */
   servesSinceMs: real,
-  /** The member whose partitions this one had. */
+  /** The id under which this member was ranked. The process that restores the files inherits it. */
   placementId: peerText,
   /** The number of members with files that the mesh had. */
   members: count,
-  /** How much the `ChangeFeed` has heard. */
+  /** The progress of the `ChangeFeed`. */
   checkpoints: listOf(bytes(CHECKPOINT_BYTES_MAX, 'checkpoint'), LIST_MAX, 'checkpoints'),
   tombstones: listOf(tombstone, LIST_MAX, 'tombstones'),
   parts: listOf(

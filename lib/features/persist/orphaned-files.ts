@@ -1,6 +1,6 @@
 /**
- * Removes the files that no process has taken over (persistence.md D5). Each deploy with an overlap leaves some. They take space,
- * keep deleted values on the disk, and may bring these back at a later start.
+ * Removes the files that no process has taken over (persistence.md D5). Each deploy with an overlap leaves some. They
+ * take space, keep deleted values on the disk, and may bring these back at a later start.
  *
  * A member counts the time by its own clock. The dates of files would be wrong after a long downtime.
  */
@@ -19,7 +19,7 @@ export interface OrphanedFilesDeps extends Pick<Context, 'clock' | 'topology' | 
 
 export class OrphanedFiles {
   readonly #deps: OrphanedFilesDeps
-  /** When the files with each name may go. Undefined before the first sweep. */
+  /** For each name, when its files may be removed. Undefined before the first sweep. */
   #keptUntilMs: ReadonlyMap<string, number> | undefined
   #nextSweepMs = 0
 
@@ -32,7 +32,7 @@ export class OrphanedFiles {
     if (clock.monotonic() < this.#nextSweepMs) return
     // Calls must not pile up on a disk that hangs.
     this.#nextSweepMs = Number.POSITIVE_INFINITY
-    // A mesh that does not serve may wait for just these files, so their time begins again.
+    // A mesh below `minMembers` may be waiting for exactly these files, so their retention time starts over.
     if (!topology.hearsEnough()) this.#keptUntilMs = undefined
     else await this.#sweep().catch(err => log.debug({ err }, 'orphaned files stay until the next try'))
     this.#nextSweepMs = clock.monotonic() + SWEEP_EVERY_MS
@@ -43,9 +43,9 @@ export class OrphanedFiles {
     const names = await disk.listOrphaned()
     const before = this.#keptUntilMs
     const nowMs = clock.monotonic()
-    // Files from before this member may belong to a process that comes back late from a restart of all (D2).
+    // Files that predate this member may belong to a process that returns late from a full restart (persistence.md D2).
     const keepMs = Math.max(TOGETHER_MS_MAX, before === undefined ? store.tombstoneTtlMs : 0)
-    // Newer files must not go first, because the next process would then take older ones.
+    // Newer files must not be removed first, because the next process would then take over older ones.
     const latestMs = Math.max(nowMs + keepMs, ...names.map(name => before?.get(name) ?? 0))
     const untilMsOf = (name: string): number => before?.get(name) ?? latestMs
     this.#keptUntilMs = new Map(names.map(name => [name, untilMsOf(name)]))

@@ -1,6 +1,7 @@
 /**
- * Which caches belong on the disk (persistence.md D1). A declaration decides. But records outlive the processes that have
- * declared their cache, and an application may declare it only at its first use. So members pass the answer on:
+ * Tracks which caches are persisted (persistence.md D1). The declaration of a cache decides that. But records outlive
+ * the processes that declared their cache, and an application may declare it only on first use, so members also pass
+ * the setting on to their peers:
  *
  *   a declaration ─▶ this member ─▶ each new peer, while this member has records of the cache
  *   the files ───────────┘
@@ -31,7 +32,7 @@ export class PersistedCaches {
     this.#deps = deps
     const { versions, links } = deps
     versions.learned.on(({ namespace, persist }) => this.#set(namespace, persist))
-    links.up.on(({ peer }) => this.#tell([peer]))
+    links.up.on(({ peer }) => this.#announceTo([peer]))
     links.listen(['persisted'], (_, { caches }) => {
       for (const { namespace, persist } of caches)
         if (this.isPersisted(namespace) === undefined && this.#known.size < NAMESPACES_MAX)
@@ -39,19 +40,19 @@ export class PersistedCaches {
     })
   }
 
-  /** Undefined if neither a declaration, a peer nor the files have told. */
+  /** Undefined if the setting is not known from a declaration, a peer or the files. */
   isPersisted(namespace: string): boolean | undefined {
     return namespace === ALL_CACHES || isCounter(namespace) || this.#known.get(namespace)
   }
 
-  /** The files have brought these caches back. */
+  /** Marks the caches that were restored from the files as persisted, unless their setting is already known. */
   restored(namespaces: Iterable<string>): void {
     for (const namespace of namespaces) {
       const isPersisted = this.isPersisted(namespace)
       if (isPersisted === undefined) this.#known.set(namespace, true)
       else if (!isPersisted) this.excluded.emit()
     }
-    this.#tell(this.#deps.links.peers())
+    this.#announceTo(this.#deps.links.peers())
   }
 
   #set(namespace: string, persist: boolean): void {
@@ -65,7 +66,7 @@ export class PersistedCaches {
     return this.#deps.store.usageOf(namespace).records > 0
   }
 
-  #tell(peers: readonly PeerId[]): void {
+  #announceTo(peers: readonly PeerId[]): void {
     const { outbox } = this.#deps
     const held = [...this.#known]
       .filter(([namespace]) => this.#hasRecords(namespace))

@@ -1,14 +1,15 @@
 /**
- * Brings the records of this member back when it starts, and keeps them on its disk from then on (`writer.ts`).
+ * Restores the records of this member at its start, and keeps them on disk from then on (`writer.ts`).
  *
- *   join ─┬─ a mesh has gone on without this member ─▶ its files are void
+ *   join ─┬─ the mesh has kept serving without this member ─▶ its files are void
  *         └─ nobody serves ─▶ read the files ─▶ wait for the others ─▶ all take their partitions together
  *
- * A member that comes back is like one that was paused since its last frame. Its logs have their histories and their
- * positions. So a new primary learns what each of them is worth, as after a split (`replication/state/partition.ts`).
+ * A restored member looks like one that has been paused since its last frame. Its logs keep their histories and
+ * positions, so a new primary can compare and merge them as after a split (`replication/state/partition.ts`).
  *
- * That holds only if the mesh has stopped meanwhile. One that has gone on may have lost a tombstone with another member, and
- * an old file would bring the deleted value back. So members know since when their mesh serves (persistence.md D2).
+ * That is safe only if the whole mesh has stopped meanwhile. A mesh that kept serving may have lost a tombstone
+ * together with another member, and an old file would bring the deleted value back. To detect this, each frame records
+ * since when its mesh has been serving (persistence.md D2).
  */
 import { waitUntil } from '../../base/async.ts'
 import { Malformed } from '../../base/bytes.ts'
@@ -23,9 +24,12 @@ import { PersistedCaches } from './persisted-caches.ts'
 import { Replay, type ReplayDeps } from './replay.ts'
 import { DiskWriter } from './writer.ts'
 
-/** Files of another container may belong to a running process. One that writes nothing for so long has exited. */
+/**
+ * How long to watch the files of another container, whose process may be running. If it writes nothing in this time, it
+ * counts as exited.
+ */
 const OPEN_MS_MAX = 3_500
-/** After its start, a member waits this long for those that were here with it. */
+/** How long after its start a member waits for the others that were in the mesh with it. */
 const OTHERS_MS_MAX = 5_000
 const DISK_MS_MAX = 10_000
 
@@ -36,7 +40,7 @@ export interface PersistenceDeps
   readonly settings: { readonly minMembers: number }
 }
 
-/** Files that count: their last frame, and their size. */
+/** A summary of valid files: their last frame, and their size. */
 interface Restored {
   readonly last: DiskFrame
   readonly bytes: number
@@ -44,7 +48,7 @@ interface Restored {
 }
 
 export class Persistence {
-  /** This member cannot say yet what is in its files, so others wait for it (persistence.md D3). */
+  /** The restore has not finished, so other members wait before they take their weight (persistence.md D3). */
   isReturning = true
   readonly writer: DiskWriter
   readonly #deps: PersistenceDeps
@@ -68,18 +72,19 @@ export class Persistence {
   }
 
   /**
-   * The member has joined. Resolves when it may take its partitions. If its files count, the result is the placement id
-   * that it had. So its records are where they belong, and need not move.
+   * Restores the files after the member has joined, and resolves when it may take its partitions. If the files are
+   * valid, the result is their placement id, which gives the member the partitions whose records it has.
    */
   async restore(): Promise<string | undefined> {
     const { disk, clock, topology, replicator } = this.#deps
     let restored: Restored | undefined
     try {
-      const left = await this.#inTime(disk.open(topology.isServed() ? 0 : OPEN_MS_MAX))
+      const left = await this.#withTimeout(disk.open(topology.isServed() ? 0 : OPEN_MS_MAX))
       restored = left && (await this.#read(left))
-      // With records, this member must take its partitions right after its answer. Primaries may lack the capacity for them.
+      // Without records, reply to primaries at once. With records, this member must take its partitions right after it
+      // replies, because the primaries may lack the capacity for them.
       if (restored === undefined) replicator.replicaHandler.release()
-      await this.#inTime(disk.begin())
+      await this.#withTimeout(disk.begin())
     } catch (error) {
       this.writer.broke(error)
     }
@@ -95,7 +100,10 @@ export class Persistence {
     return last?.placementId
   }
 
-  /** The last members of a mesh are leaving, and have served long after this frame. They wait for a successor (D3). */
+  /**
+   * The last members of a mesh are leaving, have served long after this frame, and are waiting for a successor
+   * (persistence.md D3).
+   */
   #isOutlived({ atMs }: DiskFrame): boolean {
     const { topology, meshClock } = this.#deps
     return topology.isAnyHandingOver() && !topology.isServed() && meshClock.now() - atMs > TOGETHER_MS_MAX
@@ -113,8 +121,8 @@ export class Persistence {
     )
   }
 
-  /** A network disk may hang, and the application must start all the same. */
-  #inTime<T>(work: Promise<T>, { isRead = false } = {}): Promise<T> {
+  /** Puts a timeout on a disk call. A network disk may hang, and the application must start regardless. */
+  #withTimeout<T>(work: Promise<T>, { isRead = false } = {}): Promise<T> {
     return new Promise((resolve, reject) => {
       const tooLate = (): void => {
         // A read may hang for ever, and cannot harm the new files.
@@ -126,7 +134,7 @@ export class Persistence {
     })
   }
 
-  /** Undefined if the files do not count. */
+  /** Replays the files. Undefined if they are void or damaged, in which case they are discarded. */
   async #read({ all, latest }: LeftFrames): Promise<Restored | undefined> {
     const { disk, log, replicator } = this.#deps
     const replay = new Replay({ ...this.#deps, isVoid: namespace => this.#isVoid(namespace) })
@@ -146,19 +154,22 @@ export class Persistence {
     } catch (error) {
       replay.undo()
       if (!(error instanceof DamagedFile || error instanceof Malformed)) throw error
-      await this.#inTime(disk.discard({ setAside: true }))
+      await this.#withTimeout(disk.discard({ setAside: true }))
       log.warn(
         { code: 'CACHEMESH_FILES' },
         `this member starts without its files, because ${error.message}; they were set aside, and are kept for a day after their last change`
       )
       return undefined
     }
-    // Copies arrive by now, so a failure must not undo the replay again.
-    await this.#inTime(disk.discard())
+    // Primaries may already be sending copies, so a failure here must not undo the replay again.
+    await this.#withTimeout(disk.discard())
     return undefined
   }
 
-  /** A mesh serves, and keeps no deletes of this cache or version on its disks (persistence.md D2). */
+  /**
+   * The records of a cache are void if a serving mesh does not persist it, or has only other versions of it. That mesh
+   * may have deleted their keys without a tombstone on disk (persistence.md D2).
+   */
   #isVoid(namespace: string): boolean {
     const { topology, versions, self } = this.#deps
     if (!topology.isServed()) return false
@@ -169,11 +180,14 @@ export class Persistence {
     return versions.othersOf(namespace).some(isOfPeer) && !isOfPeer(namespace)
   }
 
-  /** Older files may be large, and only their end may show that they are void. Primaries wait while they are read (D3). */
+  /**
+   * Checks the latest file first. Older files may be large, only their end may show that they are void, and primaries
+   * wait while they are read (persistence.md D3).
+   */
   async #isOfPresentMesh(latest: AsyncIterable<Uint8Array>): Promise<boolean> {
     const { topology } = this.#deps
     if (!topology.isServed()) return false
-    for await (const bytes of this.#eachInTime(latest)) {
+    for await (const bytes of this.#eachWithTimeout(latest)) {
       // The first frames may be from before the members had agreed on the time.
       const frame = readDiskFrame(bytes)
       if (frame.servesSinceMs <= topology.servesSinceMs()) return this.#namesPresentMesh(frame)
@@ -196,39 +210,40 @@ export class Persistence {
     return meshClock.now() - Math.max(topology.servesSinceMs(), atMs) > store.tombstoneTtlMs
   }
 
-  /** Undefined if the mesh has gone on without this member. */
+  /** Undefined if the files belong to the current mesh, which has kept serving without this member. */
   async #replay(left: AsyncIterable<Uint8Array>, replay: Replay): Promise<Restored | undefined> {
     const { clock } = this.#deps
     let restored: Restored | undefined
-    for await (const frame of this.#eachInTime(left)) {
+    for await (const frame of this.#eachWithTimeout(left)) {
       const last = readDiskFrame(frame)
       if (last.placement !== this.#placement) throw new DamagedFile('they belong to another mesh')
       if (this.#namesPresentMesh(last)) return undefined
       replay.apply(last)
       restored = { last, bytes: (restored?.bytes ?? 0) + frame.length, frames: (restored?.frames ?? 0) + 1 }
-      // Reading a file gives no turn to others.
+      // Reading a file does not yield to the event loop, so yield after each frame.
       await new Promise<void>(resolve => clock.defer(resolve))
     }
     return restored
   }
 
-  /** Ends the iteration in each case, because that closes the file. */
-  async *#eachInTime(frames: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
+  /** Iterates with a timeout on each read. Always ends the inner iterator, because that closes the file. */
+  async *#eachWithTimeout(frames: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
     const iterator = frames[Symbol.asyncIterator]()
     let isReading = false
     try {
       for (;;) {
         isReading = true
-        const next = await this.#inTime(iterator.next(), { isRead: true })
+        const next = await this.#withTimeout(iterator.next(), { isRead: true })
         isReading = false
         if (next.done === true) return
         yield next.value
       }
     } finally {
       const closing = Promise.resolve(iterator.return?.())
-      // The file closes only after a read that hangs. The primaries must not wait for that read twice (persistence.md D3).
+      // The file cannot close before a hanging read returns. Primaries must not wait for that read a second time
+      // (persistence.md D3).
       if (isReading) closing.catch(err => this.#deps.log.debug({ err }, 'a file could not be closed'))
-      else await this.#inTime(closing)
+      else await this.#withTimeout(closing)
     }
   }
 }

@@ -1,8 +1,8 @@
 /**
- * Brings the files of a member back into its store.
+ * Replays the files of a member into its store.
  *
- * The store lives through its past once more: each frame is applied at the time when it was written. So a value that a
- * tombstone had replaced stays deleted, even if the tombstone has expired by now.
+ * Each frame is applied as of the time at which it was written. A value that a tombstone had replaced thus stays
+ * deleted, even if the tombstone has expired by now.
  */
 import { pause } from '../../base/async.ts'
 import { DamagedFile } from '../../base/ports/disk.ts'
@@ -14,26 +14,32 @@ import { entryBytes } from '../../store/record.ts'
 import { isFarAhead, stampMs } from '../../store/version.ts'
 import { type DiskFrame, type DiskPart, readDiskFrame, writeDiskFrame } from './frame.ts'
 
-/** The last second before the process exited may be missing here, and another member may have it. */
+/**
+ * How far the clock is set ahead of the last frame. The files may lack the last second before the process exited, and
+ * another member may have versions from that second.
+ */
 const CLOCK_AHEAD_MS = 2_000
-/** A sweep takes much longer than a small frame. So an idle store is swept only once in this time of the files. */
+/** A sweep costs far more than a small frame, so an idle store is swept only at this interval of replayed time. */
 const SWEEP_EVERY_MS = 60_000
-/** Only new records need the memory of covered ones. So a sweep waits until they make up this share of the used memory. */
+/**
+ * The memory of records under a range tombstone is needed only for new records, so a sweep waits until the new ones
+ * make up this share of the used memory.
+ */
 const SWEEP_AFTER_SHARE = 1 / 64
 const SWEEP_AFTER_BYTES_MAX = 256 * 1024
 
 export interface ReplayDeps extends Pick<Modules, 'clock' | 'meshClock' | 'store' | 'replicator' | 'dedupTable'> {
-  /** The records of this cache must not come back. That may become true while the files are read. */
+  /** Whether the records of this cache must not be restored. That may become true while the files are read. */
   readonly isVoid: (namespace: string) => boolean
 }
 
 export class Replay {
   readonly namespaces = new Set<string>()
-  /** The first parts of a new copy of each partition. The older copy counts until the last part has come. */
+  /** The parts of each partition's incomplete new copy. The older copy stays valid until the last part is read. */
   readonly unfinished = new Map<number, DiskPart[]>()
   hasVoidRecords = false
   readonly #deps: ReplayDeps
-  /** The state of each log that is here in full. A part that is whole replaces all of it. */
+  /** The state of each log that is being restored. A part with `isWhole` replaces the entire log. */
   readonly #logs = new Map<number, LogState>()
   #sweptMs = 0
   #unsweptBytes = 0
@@ -55,10 +61,10 @@ export class Replay {
     const { atMs, checkpoints, tombstones, parts } = frame
     // `undo` cannot take a clear back, so the clock must stay above it. It would cover all new values otherwise.
     for (const { stamp } of tombstones) this.#raiseClock(stampMs(stamp))
-    // The clock may have gone back between two frames (clock.md C1).
+    // The clock may have been set back between two frames (clock.md C1).
     store.rewind(atMs)
     for (const checkpoint of checkpoints) store.changeFeed?.checkpoints?.read(checkpoint)
-    // The files go by partition, so a write may come before the eviction that has made room for it.
+    // The files are ordered by partition, so a write may be replayed before the eviction that made room for it.
     store.withHeadroom(() => {
       for (const part of parts) for (const due of this.#dueWith(part, frame)) this.#applyPart(due, atMs)
     })
@@ -69,21 +75,21 @@ export class Replay {
     store.expire(atMs)
   }
 
-  /** Hours of the files pass in seconds. So covered records must make room sooner than in a serving store. */
+  /** Hours of changes are replayed in seconds, so covered records must be swept sooner than in a serving store. */
   get #isSweepDue(): boolean {
     const { store } = this.#deps
     const needsRoom = this.#unsweptBytes >= Math.min(store.bytes * SWEEP_AFTER_SHARE, SWEEP_AFTER_BYTES_MAX)
     return store.isBehind || (store.mayHaveCovered && needsRoom)
   }
 
-  /** The parts that count, now that this one has come. */
+  /** The parts to apply now. Those of a new copy are buffered until it is complete, if there is an older copy. */
   #dueWith(part: DiskPart, frame: DiskFrame): readonly DiskPart[] {
     const { partition, isWhole, isComplete } = part
     const before = isWhole ? [] : this.unfinished.get(partition)
     this.unfinished.delete(partition)
     if (before === undefined) return [part]
     if (isComplete || !this.#logs.has(partition)) return [...before, part]
-    // The disk reads the next frame into the same memory.
+    // Copy the part, because the disk reads the next frame into the same memory.
     const copy = readDiskFrame(
       writeDiskFrame({ ...frame, checkpoints: [], tombstones: [], parts: [part] }, new Uint8Array(0))
     )
@@ -121,7 +127,7 @@ export class Replay {
     const { partition, namespace, backups } = record
     this.namespaces.add(namespace)
     if (isVoid(namespace)) {
-      // Other copies of this log may have brought the record back, and deletes would not reach it there (persistence.md D2).
+      // Other members may have restored their copies of the record, which no delete would reach (persistence.md D2).
       replicator.purgeTracker.cleared(partition, position, { namespace, stamp: VOID_STAMP, backups }, false)
       store.drop(namespace, record.key)
       this.hasVoidRecords = true
@@ -135,7 +141,7 @@ export class Replay {
     }
   }
 
-  /** The logs count from now on, as those of a member that was paused. */
+  /** Hands the restored logs to the replicator, which treats them like those of a member that was paused. */
   async end(atMs: number): Promise<void> {
     const { store, clock, meshClock, replicator } = this.#deps
     // A crash loop would move the clock further ahead with each start (persistence.md D4).
@@ -148,7 +154,7 @@ export class Replay {
       store.expire(atMs)
       await pause(clock, 0)
     }
-    // Members that have left earlier may not have heard of them (deletes.md T5).
+    // Members that left earlier may not have received them (deletes.md T5).
     store.prolongRangeTombstones(meshClock.now() - atMs)
     for (const [partition, log] of this.#logs) replicator.restored(partition, log)
     this.#logs.clear()

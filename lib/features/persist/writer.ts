@@ -1,12 +1,13 @@
 /**
- * Writes to the disk what the files lack.
+ * The write loop: appends the changes that `DiskFollower` finds, and compacts the files when they grow too large.
  *
- *   a file begins ─▶ changes, two to three times a second ─▶ it has everything that is in older files ─▶ those go
- *        ▲                                                                                                  │
- *        └───────────────── it is much larger than the records ─────────────────────────────────────────────┘
+ *   begin a file ─▶ append changes, 2 to 3 times a second ─▶ copy what only older files have ─▶ remove those
+ *        ▲                                                                                          │
+ *        └───────────────── the file is much larger than the records ───────────────────────────────┘
  *
- * No caller waits for the disk. If it is slow, the files lag behind. If it is full or broken, they go, and one warning says
- * so. They are written anew when they fit. Otherwise they would fill the disk each time, and other programs would fail.
+ * No caller waits for the disk. If it is slow, the files lag behind. If it is full or broken, the files are removed,
+ * with one warning. They are rewritten only once they fit, or each attempt would fill the disk and make other programs
+ * fail.
  */
 
 import { pause } from '../../base/async.ts'
@@ -20,31 +21,33 @@ import { type DiskChanges, type DiskFrame, writeDiskFrame } from './frame.ts'
 import type { OrphanedFiles } from './orphaned-files.ts'
 
 const MB = 1024 * 1024
-/** Keys that change more often are written once in this time. */
+/** The flush interval. A key that changes more often is written once per interval. */
 const WRITE_EVERY_MS = 400
-/** A member without changes tells that it is still here. */
+/** An idle member appends an empty frame at this interval, to show that it is still alive. */
 const MARK_EVERY_MS = 1_000
 /** The pause before the next frame if there is much to write. */
 const SOON_MS = 1
-/** The same for frames that only repeat what older files have. */
-const REPEAT_EVERY_MS = 5
-/** After its start, a member leaves the older files as they are for this time, unless they are too large. */
-const REST_MS = 30_000
-/** Nearly all frames fit into so much. */
+/** The pause between compaction frames, which only repeat what older files have. */
+const COMPACT_EVERY_MS = 5
+/** Compaction is delayed this long after the start, unless the files are too large. */
+const COMPACT_DELAY_MS = 30_000
+/** The size of the reused buffer, into which nearly all frames fit. */
 const FRAME_BYTES = 128 * 1024
 /** A frame of this length is probably not the last one. */
 const FULL_BYTES = 24 * 1024
-/** Frames without a pause. The disk writes each of them in another thread, so the event loop turns meanwhile. */
+/** Maximum number of frames without a pause. Each is written in another thread, so the event loop runs meanwhile. */
 const FRAMES_MAX = 16
 /** A broken disk is tried again after this time. */
 const RETRY_MS = 60_000
-/** A new file begins when the files have so many bytes more than twice the records. */
+/** Compaction begins a new file when the files exceed twice the size of the records by this much. */
 const WASTE_BYTES_MAX = 16 * MB
-/** A start needs about as long for each frame as for so many bytes. So small frames are waste too. */
+/** The fixed cost of replaying a frame, in bytes. It makes many small frames count as waste too. */
 const FRAME_COST_BYTES = 4 * 1024
-/** The highest number of members counts for so long. */
+/** How long the peak number of members is retained. */
 const MEMBERS_MS = 60_000
-/** A member that leaves waits so long before it gives its records away. The rest is written meanwhile. */
+/**
+ * How long a leaving member waits for the final flush before it hands its records over. The flush continues after that.
+ */
 const CLOSE_MS_MAX = 1_000
 const NO_CHANGES = { checkpoints: [], tombstones: [], parts: [] } as const
 
@@ -59,7 +62,7 @@ export interface WriterDeps extends Pick<Context, 'self' | 'clock' | 'meshClock'
 export class DiskWriter {
   readonly #deps: WriterDeps
   readonly #startedMs: number
-  /** The member whose partitions this one has. */
+  /** The id under which this member is ranked. */
   #placementId: string
   /** The number of members in the mesh. */
   #members = { count: 0, atMs: 0 }
@@ -67,15 +70,18 @@ export class DiskWriter {
   #olderBytes = 0
   /** The frames since files were last removed. */
   #frames = 0
-  /** When the files had everything. */
+  /** When the files were last up to date. */
   #completeMs = 0
   #writtenMs = 0
   /** One frame is written at a time. */
   readonly #memory = new Uint8Array(FRAME_BYTES)
   #mustBeginFile = false
-  /** Files that are not `kept` must be written anew: at once if somebody has taken them, and otherwise after a pause. */
+  /**
+   * Files that are not `kept` must be rewritten: at once if another process has taken them over, otherwise after a
+   * pause.
+   */
   #state: 'kept' | 'taken' | 'broken' = 'kept'
-  /** The start has given up on these calls of the disk, but they go on. */
+  /** Disk calls that timed out during the start, but are still running. */
   readonly #lateCalls: Promise<unknown>[] = []
   #discarding: Promise<void> = Promise.resolve()
   #isClosing = false
@@ -99,7 +105,7 @@ export class DiskWriter {
     return this.#deps.clock.monotonic() - this.#completeMs
   }
 
-  /** The files lack something, and will get it soon. */
+  /** The files are not up to date, and a write is due. */
   get isBusy(): boolean {
     return this.#isWriting && (this.#isClosing || (this.#state !== 'broken' && this.#deps.follower.hasChanges))
   }
@@ -117,8 +123,9 @@ export class DiskWriter {
   }
 
   /**
-   * The files have a cache that must not be there. They get none of its changes any more, so a restart would bring old
-   * values back. New copies of all partitions replace these values now, and a new file removes their bytes later.
+   * Removes a cache that is no longer persisted from the files. They receive none of its changes, so a restart would
+   * bring old values back. New copies of all partitions supersede these values now, and a new file removes their bytes
+   * later.
    */
   purge(): void {
     this.#deps.follower.writeAllAgain()
@@ -142,7 +149,7 @@ export class DiskWriter {
     )
   }
 
-  /** Half of the files would bring old values back, so all of them go. */
+  /** Handles a disk failure. Incomplete files would bring old values back, so all of them are removed. */
   broke(error: unknown): void {
     const { disk, log } = this.#deps
     const retry = `; it tries again each minute, if ${Math.ceil(this.#bytesMax / MB)} MB are free there`
@@ -157,7 +164,10 @@ export class DiskWriter {
     this.#olderBytes = 0
   }
 
-  /** The files begin anew as soon as this call completes. A late `open` takes over files whose values are old by then. */
+  /**
+   * Rewrites the files as soon as this call completes, because a late `open` takes over files that are outdated by
+   * then.
+   */
   retryAfter(lateCall: Promise<unknown>): void {
     this.#lateCalls.push(lateCall)
   }
@@ -214,12 +224,12 @@ export class DiskWriter {
     if (isLast || nowMs - this.#writtenMs >= MARK_EVERY_MS) await this.#append(NO_CHANGES)
     if (this.#writtenMs >= nowMs) await disk.sync()
     if (hasAll) this.#completeMs = nowMs
-    // A member that has just started, or lags behind, has more urgent work. But that may be so for all of its life.
-    const isYoung = nowMs - this.#startedMs <= REST_MS
-    const mayRepeat = this.#isTooLarge || (hasAll && !isYoung)
-    const hasRepeated = mayRepeat && (await this.#repeat(isYoung ? FRAMES_MAX : Math.max(1, frames)))
+    // Compaction waits while the member is starting or lagging. That may last forever, so oversized files override it.
+    const isYoung = nowMs - this.#startedMs <= COMPACT_DELAY_MS
+    const mayCompact = this.#isTooLarge || (hasAll && !isYoung)
+    const hasCompacted = mayCompact && (await this.#compact(isYoung ? FRAMES_MAX : Math.max(1, frames)))
     if (!hasAll) return SOON_MS
-    return hasRepeated ? REPEAT_EVERY_MS : WRITE_EVERY_MS
+    return hasCompacted ? COMPACT_EVERY_MS : WRITE_EVERY_MS
   }
 
   get #isTooLarge(): boolean {
@@ -237,12 +247,16 @@ export class DiskWriter {
     return framesMax
   }
 
-  /** The latest file gets what only older ones have, and then they go. False if there is nothing to do. */
-  async #repeat(framesMax: number): Promise<boolean> {
+  /**
+   * One step of compaction: copies into the latest file what only older ones have, then removes those, and begins a new
+   * file when one is due. Returns false if there is nothing to do.
+   */
+  async #compact(framesMax: number): Promise<boolean> {
     const { disk, follower, topology } = this.#deps
     let frames = 0
     for (; frames < framesMax; frames++) {
-      // Only the older files may have the checkpoints of a joining member, and the partitions that a leaving one gave away.
+      // The older files may be the only ones with the checkpoints of a joining member, or with the partitions that a
+      // leaving one has handed over.
       if (topology.state !== 'ready' || this.#isClosing) return false
       const parts = follower.rest()
       if (parts === undefined) break
@@ -276,7 +290,9 @@ export class DiskWriter {
     return frame.length
   }
 
-  /** Members that stop together leave one after the other, and all of them will be back. So the highest number counts. */
+  /**
+   * The recent peak number of members. In a full shutdown they leave one after the other, but all of them will be back.
+   */
   #countMembers(): number {
     const { clock, topology } = this.#deps
     const count = countWithKeys(topology.members())
