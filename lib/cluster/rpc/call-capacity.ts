@@ -6,9 +6,12 @@
 import type { Request } from './messages.ts'
 
 const CALLS_MAX = 16_384
-/** A refused read asks again, but a refused write fails. So a burst of reads leaves capacity for other calls. */
+/** A refused read is retried, but a refused write fails, so a burst of reads must leave capacity for other calls. */
 const READS_MAX = CALLS_MAX - 1_024
-/** Reads stay open while the origin of their cache hangs. So they leave capacity for the reads of other caches. */
+/**
+ * Reads stay open while the origin of their cache hangs. Beyond this limit each cache gets only `SPARE_READS_MAX` more,
+ * so that one cache cannot starve the others.
+ */
 const SHARED_MAX = READS_MAX - 1_024
 const SPARE_READS_MAX = 128
 
@@ -17,7 +20,7 @@ export class CallCapacity {
   /** The reads that began beyond `SHARED_MAX`, by their namespace. */
   readonly #spareReads = new Map<string, number>()
 
-  /** The namespace whose spare capacity the request needs. Nearly always, it needs none. */
+  /** The namespace whose spare capacity the request would use. Undefined unless it is a read beyond `SHARED_MAX`. */
   spareFor(request: Request): string | undefined {
     return this.size >= SHARED_MAX && request.type === 'read' ? request.namespace : undefined
   }

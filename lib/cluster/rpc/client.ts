@@ -1,16 +1,17 @@
 /**
- * Calls to other members. Each call has a number and a deadline. It always completes: with a reply, at its deadline, when
- * its link is lost, or when the caller cancels it.
+ * The client side of RPC: sends requests to other members and matches the replies to them. Each call has an id and a
+ * deadline, and always completes: with a reply, at its deadline, when its link is lost, or when the caller cancels it.
  *
- * Two kinds of replies do not complete a call:
- * - `waiting` says that a load of the value runs. From then on the call has the longer deadline of a load.
- * - `found` and `changed` may come in parts. The last part completes the call, or the one that answers the last change.
+ * Two kinds of replies leave a call open:
+ * - `waiting` means that the peer is still working, usually on a load. It extends the deadline to that of a load.
+ * - `found` and `changed` may arrive in parts. The call completes with the last `found`, or once every change has its
+ *   reply.
  *
- * `begin` reports completion by a callback. It runs for every read, and a promise would cost as much as the call itself.
- * `ask` returns a promise, for callers that are less frequent.
+ * `begin` reports completion through a callback, because it runs for every read, and a promise would cost as much as
+ * the call itself. `ask` returns a promise, for less frequent callers.
  *
- * A stall of this process is not blamed on the peer. After a stall, timers fire before sockets are read, so the reply
- * may lie unread in the socket. If a deadline fires late, the call gets a little more time, once.
+ * After a stall of this process, timers fire before sockets are read, so a reply may be sitting unread in the socket.
+ * To avoid blaming the peer for that, a call whose deadline fires late gets one grace period.
  */
 
 import { type Durations, Histogram } from '../../base/observe/durations.ts'
@@ -26,31 +27,38 @@ import type { Departure, Outbox } from './outbox.ts'
 import type { Runtime } from './runtime.ts'
 
 const CALL_ID_MAX = 2 ** 32 - 1
-/** So many `waiting` replies extend the deadline of a call. Later ones do not, however often the load is handed on. */
+/** Maximum number of `waiting` replies that extend a deadline, however often the load passes to another member. */
 const EXTENSIONS_MAX = 16
 /** A deadline that fires this late means that this process was blocked. */
 const STALL_MS = 200
-/** The additional time for a call after a stall. */
+/** The grace period of a call after a stall of this process. */
 const GRACE_MS = 500
-/** A slow primary may answer a little after the deadline. Its answer is worth more than an unknown outcome. */
+/** How long past `latestMs` a call stays open. A slightly late reply is worth more than an unknown outcome. */
 const LATE_MS_MAX = 100
 /** The deadline of a transfer: enough for the largest frame at 1 Mbit a second. */
 export const TRANSFER_MS_MAX = 150_000
-/** A transfer reports its peer after this time without an answer. In a large mesh, the next regular ping may take long. */
+/**
+ * After this time without bytes from its peer, a transfer emits `unanswered`, so that the peer is pinged. In a large
+ * mesh, the next regular ping may be a long time away.
+ */
 const TRANSFER_TIMEOUT_MS = 2_000
 
-export type CallEnd = 'lost' | 'timeout' | 'overloaded'
+export type FailureType = 'lost' | 'timeout' | 'overloaded'
 
 /**
- * A call that completed without a reply. `sent` is false if the peer cannot have seen the request. It is no `Error`,
- * because a lost link fails thousands of calls in one turn, and each would take a stack trace.
+ * The result of a call that completed without a reply. `sent` is false if the peer cannot have received the request. It
+ * does not extend `Error`, because a lost link fails thousands of calls in one turn, and each would capture a stack
+ * trace.
  */
 export class CallFailed {
-  /** A caller checks it like the type of a reply. `overloaded` is one too: this member or the peer was at capacity. */
-  readonly type: CallEnd
+  /**
+   * Callers switch on it as on the type of a reply. `overloaded` is also a reply type, so one check covers this member
+   * and the peer being at capacity.
+   */
+  readonly type: FailureType
   readonly sent: boolean
 
-  constructor(type: CallEnd, sent: boolean) {
+  constructor(type: FailureType, sent: boolean) {
     this.type = type
     this.sent = sent
   }
@@ -63,53 +71,55 @@ export interface RpcOptions {
   readonly timeoutMs: number
   /** After a `waiting` reply the call times out `timeoutMs + loadMs` later. */
   readonly loadMs?: number
-  /** Beyond this monotonic time, a `waiting` reply gives the call only `LATE_MS_MAX`. */
+  /**
+   * A `waiting` reply extends the deadline to at most `LATE_MS_MAX` past this monotonic time, or past now if that is
+   * later.
+   */
   readonly latestMs?: number
   /**
-   * Until this monotonic time, `timeoutMs` counts from the last bytes of the peer. The reply may wait behind them, and
-   * a second one would only wait longer (requests.md Q9).
+   * Until this monotonic time, `timeoutMs` counts from the last bytes received from the peer. While bytes arrive, the
+   * reply may be queued behind them, and a retry would only wait longer (requests.md Q9).
    */
   readonly untilMs?: number
-  /** A timeout before `untilMs` only reports the peer, and does not complete the call. */
+  /** A timeout before `untilMs` only emits `unanswered`, and leaves the call open. */
   readonly isTransfer?: boolean
   /**
-   * Gets each part of a reply, except for the last `found`, which is the reply of the call. Returns true if it needs no
-   * more. A large part may arrive after a later one.
+   * Called with each part of a reply, except the last `found`, which completes the call as its reply. Returning true
+   * closes the call. Parts may arrive out of order, because a small one can overtake a large one.
    */
   onPart?(part: Part): unknown
-  /** Called for each `waiting` reply. The peer has the request then. */
+  /** Called for each `waiting` reply, which proves that the peer has received the request. */
   onWaiting?(): void
   /**
-   * For requests that a healthy peer answers at once, if only with `waiting`. It is called while the peer answers
-   * nothing, up to four times for each silence. After a `waiting` reply it is not called any more. The call goes on in
-   * any case.
+   * Set this for requests that a healthy peer answers immediately, if only with `waiting`. It is called up to four
+   * times per silence of the peer (see `PeerLatency`), but not after a `waiting` reply. The call stays open either way.
    */
   readonly onSlow?: ((why: Slowness) => void) | undefined
 }
 
-/** `silent`: the silence is longer than the limit of this peer. `slow`: it is longer than a quarter of that. */
+/** `silent`: the peer has not answered within its silence limit. `slow`: not within a quarter of that limit. */
 export type Slowness = 'slow' | 'silent'
 
 type OnEnd = (result: Reply | CallFailed) => void
-type EndTrace = (failure?: CallEnd) => void
+type EndTrace = (failure?: FailureType) => void
 
 export interface RpcClientDeps extends Pick<Runtime, 'clock' | 'stats'> {
   readonly outbox: Outbox
   readonly tracing: Pick<Tracing, 'call'>
-  /** The time of the last bytes from a peer. */
+  /** When bytes were last received from a peer. */
   readonly heardAtMs: (peer: PeerId) => number
 }
 
 export class RpcClient {
   /** A peer did not answer a call in time. It may be unreachable. */
   readonly unanswered = new Signal<PeerId>()
-  /** A read or a write has given up on a peer that had sent neither a reply nor `waiting`. */
+  /** A read or a write timed out without having received even a `waiting` reply from this peer. */
   readonly gaveUpOn = new Signal<PeerId>()
-  /** A request to this peer is about to be posted. A listener may post earlier ones before it. */
+  /** Emitted just before a request to this peer is posted, so that a listener can post earlier ones ahead of it. */
   readonly requesting = new Signal<PeerId>()
   readonly #deps: RpcClientDeps
   readonly #openCalls = new SequenceMap<OpenCall>()
-  /** Peers with a link. */
+  /** One entry for each linked peer. */
   readonly #latencies = new Map<PeerId, PeerLatency>()
   readonly #deadlines: DeadlineQueue<OpenCall>
   #firstLinkAtMs = 0
@@ -121,13 +131,13 @@ export class RpcClient {
     this.#deadlines = new DeadlineQueue(deps.clock, call => this.#deadlineReached(call))
   }
 
-  ask(peer: PeerId, request: Request, terms: RpcOptions): Promise<Reply | CallFailed> {
-    return new Promise(resolve => this.begin(peer, request, terms, resolve))
+  ask(peer: PeerId, request: Request, options: RpcOptions): Promise<Reply | CallFailed> {
+    return new Promise(resolve => this.begin(peer, request, options, resolve))
   }
 
   /**
-   * Begins a call that carries values. No other member could answer it, so it waits as long as its link is up. A second
-   * one would wait behind it, and be late too (requests.md Q9).
+   * Begins a call that carries bulk data. It stays open for up to `TRANSFER_MS_MAX` while its link is up: no other
+   * member could answer it, and a retry would queue behind it and be late too (requests.md Q9).
    */
   transfer(peer: PeerId, request: Request, onEnd: OnEnd): void {
     const untilMs = this.#deps.clock.monotonic() + TRANSFER_MS_MAX
@@ -135,15 +145,15 @@ export class RpcClient {
   }
 
   /** `onEnd` is called once, unless the call is cancelled. For a refused call, that happens before `begin` returns. */
-  begin(peer: PeerId, request: Request, terms: RpcOptions, onEnd: OnEnd): OpenCall {
+  begin(peer: PeerId, request: Request, options: RpcOptions, onEnd: OnEnd): OpenCall {
     this.requesting.emit(peer)
     const known = this.#latencies.get(peer)
     const latency = known ?? this.#newLatency(peer)
     const { tracing, outbox } = this.#deps
     const trace = tracing.call.hasSubscribers ? this.#trace(peer, request) : undefined
-    const call = new OpenCall(this.#nextId(), peer, request.type, terms, onEnd, latency)
+    const call = new OpenCall(this.#nextId(), peer, request.type, options, onEnd, latency)
     call.endTrace = trace?.end
-    // The peer gets it just before the request.
+    // The trace context is a separate message, sent just before the request.
     if (trace?.traceparent !== undefined)
       outbox.post(peer, call.id, { type: 'traceparent', text: trace.traceparent.slice(0, TRACEPARENT_MAX) })
     call.spare = latency.capacity.spareFor(request)
@@ -158,14 +168,16 @@ export class RpcClient {
     latency.capacity.count(call.spare, 1)
     if (known === undefined) this.#latencies.set(peer, latency)
     this.#openCalls.set(call.id, call)
-    this.#deadlines.set(call, terms.timeoutMs)
-    const nowMs = call.dueMs - terms.timeoutMs
-    call.sampleWeight = terms.onSlow === undefined ? 1 : latency.requestSent(call, nowMs)
+    this.#deadlines.set(call, options.timeoutMs)
+    const nowMs = call.dueMs - options.timeoutMs
+    call.sampleWeight = options.onSlow === undefined ? 1 : latency.requestSent(call, nowMs)
     if (call.sampleWeight > 0) call.measuredFromMs = nowMs
     return call
   }
 
-  /** A listener may give the peer a `traceparent`, so that its work belongs to the same trace. */
+  /**
+   * Publishes the call on the tracing channel. A subscriber may set `traceparent`, to continue the trace on the peer.
+   */
   #trace(peer: PeerId, request: Request): { readonly end: EndTrace; readonly traceparent: string | undefined } {
     const context: TraceContext = { request: request.type, member: peer }
     let ended = (): void => {}
@@ -180,12 +192,12 @@ export class RpcClient {
     return { end, traceparent: context.traceparent }
   }
 
-  /** How long other members took to answer, by type of request. Calls that waited for a load are left out. */
+  /** The latency of calls to other members, by request type. Calls that waited for a load are excluded. */
   durations(): { readonly [type: string]: Durations } {
     return Object.fromEntries([...this.#durations].map(([type, histogram]) => [type, histogram.durations()]))
   }
 
-  /** An answer of this peer has arrived, so it is not silent. */
+  /** Records that an answer has arrived from this peer, which ends its silence. */
   heard(peer: PeerId, nowMs: number): void {
     const latency = this.#latencies.get(peer)
     if (latency === undefined) this.#latencies.set(peer, this.#newLatency(peer))
@@ -197,23 +209,24 @@ export class RpcClient {
     return new PeerLatency(this.#deps.clock, why => this.#peerIsLate(peer, why))
   }
 
-  /** The peer was sent a request, and answers nothing. Other members are asked first. */
+  /** True if the peer has exceeded its silence limit. Reads then try other replicas first (requests.md Q2). */
   isSilent(peer: PeerId): boolean {
     return this.#latencies.get(peer)?.isSilent === true
   }
 
-  /** A healthy peer answers within this time. Without an answer, the peer or the way to it has a problem. */
+  /** The time within which this peer answers if both it and the path to it are healthy. */
   answersWithinMs(peer: PeerId): number {
     if (this.#deps.clock.monotonic() - this.#firstLinkAtMs < START_MS) return START_ANSWERS_WITHIN_MS
     return this.#latencies.get(peer)?.answersWithinMs ?? ANSWERS_WITHIN_MS
   }
 
-  /** Takes a reply from the network. A reply to a call that has completed is late, not wrong. */
+  /** Handles a reply from the network. A reply to a completed call is merely late, not a protocol error. */
   reply(peer: PeerId, callId: number, reply: Reply): void {
     const call = this.#openCalls.get(callId)
     if (call?.peer !== peer) {
-      // The caller gave up while its lease was on the way. The lease goes back, because others wait for the load.
-      const granted = reply.type === 'hit' ? reply.details?.lease : reply.type === 'lease' ? reply : undefined
+      // If the late reply grants a load lease, nobody will use it. Release it, because other readers wait for that
+      // load.
+      const granted = leaseIn(reply)
       if (granted !== undefined)
         this.#deps.outbox.post(peer, 0, { lease: granted.lease, instanceId: granted.instanceId, type: 'releaseLease' })
       return
@@ -221,20 +234,21 @@ export class RpcClient {
     if (reply.type === 'waiting') return this.#extend(call)
     if (isPartOf(call, reply)) return this.#partReceived(call, reply)
     this.#close(call)
-    if (call.measuredFromMs > 0) this.#measured(call)
+    if (call.measuredFromMs > 0) this.#recordDuration(call)
     if (reply.type === 'hit') call.latency.lastHitId = callId
     call.onEnd(reply)
   }
 
   #extend(call: OpenCall): void {
-    const { timeoutMs, loadMs = 0, latestMs = Number.POSITIVE_INFINITY } = call.terms
-    call.terms.onWaiting?.()
+    const { timeoutMs, loadMs = 0, latestMs = Number.POSITIVE_INFINITY } = call.options
+    call.options.onWaiting?.()
     call.measuredFromMs = 0
     const leftMs = Math.max(0, latestMs - this.#deps.clock.monotonic()) + LATE_MS_MAX
-    if (++call.waits <= EXTENSIONS_MAX) this.#deadlines.set(call, Math.min(timeoutMs + loadMs, leftMs))
+    call.waits++
+    if (call.waits <= EXTENSIONS_MAX) this.#deadlines.set(call, Math.min(timeoutMs + loadMs, leftMs))
   }
 
-  #measured({ type, measuredFromMs, sampleWeight }: OpenCall): void {
+  #recordDuration({ type, measuredFromMs, sampleWeight }: OpenCall): void {
     const tookMs = this.#deps.clock.monotonic() - measuredFromMs
     const histogram = this.#durations.get(type) ?? new Histogram()
     this.#durations.set(type, histogram)
@@ -242,10 +256,12 @@ export class RpcClient {
   }
 
   #partReceived(call: OpenCall, part: Part): void {
-    const isOver = call.terms.onPart?.(part) === true
-    if (isOver) this.#close(call)
-    if (isOver && call.measuredFromMs > 0) this.#measured(call)
-    // The time for several parts says nothing about the speed of the peer.
+    const isComplete = call.options.onPart?.(part) === true
+    if (isComplete) {
+      this.#close(call)
+      if (call.measuredFromMs > 0) this.#recordDuration(call)
+    }
+    // The duration of a reply in several parts is no measure of the peer's latency.
     call.measuredFromMs = 0
   }
 
@@ -253,21 +269,22 @@ export class RpcClient {
   linkDown(peer: PeerId): void {
     this.#latencies.get(peer)?.stop()
     this.#latencies.delete(peer)
-    // The callback of a call before may have cancelled this one.
+    // The callback of an earlier call in this loop may have cancelled a later one.
     for (const call of this.#callsTo(peer)) if (this.#isOpen(call)) this.#fail(call, 'lost')
     if (this.#latencies.size === 0) this.#deadlines.removeIdle()
   }
 
   /**
-   * Returns a function that tells whether any of the calls that are open now is still open. A transfer that has timed
-   * out does not count. A member that has left closes no silent link, so it would wait minutes for a peer that hangs.
+   * Takes a snapshot of the open calls, and returns a function that is true while any of them is still open. Transfers
+   * that have timed out are ignored: a member that has left no longer closes silent links, so it would wait minutes for
+   * a peer that hangs.
    */
   watch(): () => boolean {
     const calls = Array.from(this.#openCalls, ([, call]) => call)
     return () => calls.some(call => this.#isOpen(call) && !call.hasTimedOut)
   }
 
-  /** Nobody waits for the reply any more, and the peer may stop its work. */
+  /** Closes the call without calling `onEnd`, and notifies the peer so that it can stop its work. */
   cancel(call: OpenCall): void {
     if (!this.#isOpen(call)) return
     this.#deps.outbox.post(call.peer, call.id, { type: 'cancel' })
@@ -276,12 +293,12 @@ export class RpcClient {
 
   #peerIsLate(peer: PeerId, why: Slowness): void {
     if (why === 'silent') this.unanswered.emit(peer)
-    for (const call of this.#callsTo(peer)) if (call.waits === 0 && this.#isOpen(call)) call.terms.onSlow?.(why)
+    for (const call of this.#callsTo(peer)) if (call.waits === 0 && this.#isOpen(call)) call.options.onSlow?.(why)
   }
 
   #deadlineReached(call: OpenCall): void {
     const nowMs = this.#deps.clock.monotonic()
-    const { timeoutMs, untilMs = 0, isTransfer } = call.terms
+    const { timeoutMs, untilMs = 0, isTransfer } = call.options
     const moreMs = Math.floor(Math.min(untilMs, this.#deps.heardAtMs(call.peer) + timeoutMs) - nowMs)
     if (moreMs > 0) return this.#deadlines.set(call, moreMs)
     if (isTransfer && nowMs + timeoutMs <= untilMs) {
@@ -301,12 +318,12 @@ export class RpcClient {
     this.#fail(call, 'timeout')
   }
 
-  #fail(call: OpenCall, end: CallEnd): void {
-    this.#close(call, end)
-    call.onEnd(new CallFailed(end, call.departure.sent))
+  #fail(call: OpenCall, failure: FailureType): void {
+    this.#close(call, failure)
+    call.onEnd(new CallFailed(failure, call.departure.sent))
   }
 
-  /** A number comes again only after 2³² others, when no late reply is under way. Notices have the number 0. */
+  /** Ids wrap around after 2³² calls, when no late reply can still be in flight. Id 0 is reserved for notices. */
   #nextId(): number {
     this.#lastId = (this.#lastId % CALL_ID_MAX) + 1
     return this.#lastId
@@ -320,7 +337,7 @@ export class RpcClient {
     return this.#openCalls.get(call.id) === call
   }
 
-  #close(call: OpenCall, failure?: CallEnd): void {
+  #close(call: OpenCall, failure?: FailureType): void {
     this.#deadlines.clear(call)
     this.#openCalls.delete(call.id)
     call.latency.capacity.count(call.spare, -1)
@@ -328,7 +345,12 @@ export class RpcClient {
   }
 }
 
-/** A part of another kind completes the call, like any reply that does not fit. */
+function leaseIn(reply: Reply): Pick<MessageOf<'lease'>, 'lease' | 'instanceId'> | undefined {
+  if (reply.type === 'hit') return reply.details?.lease
+  return reply.type === 'lease' ? reply : undefined
+}
+
+/** True for a partial reply of the type that the call expects. Any other reply completes the call. */
 function isPartOf({ type }: OpenCall, reply: Reply): reply is Part {
   if (type === 'change') return reply.type === 'changed'
   return (type === 'readMany' || type === 'refill') && reply.type === 'found' && !reply.last
@@ -336,12 +358,12 @@ function isPartOf({ type }: OpenCall, reply: Reply): reply is Part {
 
 const NOT_SENT: Departure = { sent: false }
 
-/** A call under way. */
+/** A call in flight. */
 export class OpenCall extends DeadlineEntry {
   readonly id: number
   readonly peer: PeerId
   readonly type: Request['type']
-  readonly terms: RpcOptions
+  readonly options: RpcOptions
   readonly onEnd: OnEnd
   readonly latency: PeerLatency
   departure: Departure = NOT_SENT
@@ -351,82 +373,95 @@ export class OpenCall extends DeadlineEntry {
   waits = 0
   /** Only a transfer stays open after a timeout. */
   hasTimedOut = false
-  /** The call has its additional time after a stall of this process. */
+  /** The call has been given its one grace period after a stall of this process. */
   isInGrace = false
-  /** When the request was sent, if this call measures the speed of the peer; otherwise 0. */
+  /** When the request was sent, if this call is a latency sample; otherwise 0. */
   measuredFromMs = 0
-  /** The number of calls that its duration stands for. */
+  /** The number of calls that this sample represents in the histogram. */
   sampleWeight = 0
-  /** Each call ends its trace. One that is cancelled, or that completes with a part, never calls `onEnd`. */
+  /** Separate from `onEnd`, which is not called for a call that is cancelled or completes with a part. */
   endTrace: EndTrace | undefined
   #seenHitId: number
 
-  constructor(id: number, peer: PeerId, type: Request['type'], terms: RpcOptions, onEnd: OnEnd, latency: PeerLatency) {
+  constructor(
+    id: number,
+    peer: PeerId,
+    type: Request['type'],
+    options: RpcOptions,
+    onEnd: OnEnd,
+    latency: PeerLatency
+  ) {
     super()
     this.id = id
     this.peer = peer
     this.type = type
-    this.terms = terms
+    this.options = options
     this.onEnd = onEnd
     this.latency = latency
     this.#seenHitId = latency.lastHitId
   }
 
-  /** True if the peer has sent a value for an earlier call since the last check. The reply then only waits for its turn. */
+  /**
+   * True if, since the last check, the peer has sent a value for an earlier call. The peer is then making progress, and
+   * this reply is only queued behind others.
+   */
   hasMovedUp(): boolean {
     const before = this.#seenHitId
     this.#seenHitId = this.latency.lastHitId
     return this.#seenHitId !== before && this.#seenHitId < this.id
   }
 
-  /** Neither a reply nor a `waiting` has come. */
+  /** True while the call is open and has not received a `waiting` reply. */
   get isUnanswered(): boolean {
     return this.waits === 0 && this.queue !== undefined
   }
 }
 
 /**
- * Whether a peer answers, and how much time it gets for that.
+ * `PeerLatency` tracks whether a peer is responsive, and adapts how long it may take to answer (requests.md Q2, Q4).
  *
- * A peer is *silent* if it has answered nothing for 100 ms since a request that it answers at once. After a quarter of
- * that time it counts as *slow*. An answer to any call or ping ends the silence. One timer
- * for each peer checks this. A call or an answer only sets a number.
+ * A peer is *silent* if it has answered nothing for 100 ms after a request that it should answer immediately, and
+ * *slow* after a quarter of that limit. An answer to any call or ping ends the silence. One timer per peer checks this,
+ * so a request or an answer only has to set a number.
  *
- * An earlier answer may cross a request on its way, and then the peer falls silent. So the timer goes on while the latest request
- * is unanswered.
+ * The answer to an earlier request may cross a new request on the wire, just before the peer freezes. The timer
+ * therefore keeps running for as long as the latest request is unanswered.
  *
- * A dead peer and a slow one look the same at first. But the slow one comes back, and soon stalls again. So the limit
- * follows the last two stalls, and one stall alone raises it only a little:
+ * A dead peer and an overloaded one look the same at first, but the overloaded one recovers and soon stalls again. The
+ * limit therefore grows to the shorter of the last two stalls. A single stall raises it only a little: a peer that was
+ * once blocked for 3 s may freeze for good soon after, and no read should then wait for 3 s.
  *
- *   1. A is blocked for 3 s, and goes on ─ A freezes. No read may wait for 3 s because of that.
+ * A stall of this process counts as a stall of the peer, because an overloaded mesh is slow everywhere.
  *
- * An overloaded mesh is slow everywhere. So a stall of this process counts like one of the peer.
- *
- * Not promised: that a silent peer is dead, or that any other peer answers. Silence only decides which member is asked
- * first, and how long a read waits. `membership/` decides which members are alive.
+ * This is not the failure detector, which is in `membership/`. A silent peer may be alive, and any other one may be
+ * dead. Silence only decides which replica a read tries first, and how long it waits.
  */
 
-/** Only one in so many frequent calls is measured, because reading the clock takes a share of their time. */
+/** Under load, one call in this many is timed, because reading the clock is a noticeable part of the cost of a call. */
 const SAMPLE_EVERY = 16
 /** After this time without a sample, the next call is measured. Otherwise light traffic would show no latency. */
 const SAMPLE_GAP_MS = 20
 
-/** A backup may lack the last writes, so a primary that is only busy must not count as silent (requests.md Q2). */
+/**
+ * The default silence limit. A backup may lack the latest writes, so a primary that is merely busy must not count as
+ * silent (requests.md Q2).
+ */
 const SILENCE_MS_MIN = 100
 /** The limit after one stall, however long that was. Reads then wait for up to 300 ms. */
 const SILENCE_MS_AFTER_STALL = 150
 const SILENCE_MS_MAX = 800
 const QUARTERS = 4
-/** Stalls are forgotten when the peer has not been silent for a quarter of its limit for so long. */
+/** The limit is reset after this time in which no silence has reached a quarter of it. */
 const REMEMBERED_MS = 10_000
 /** A timer may fire this much too early. */
 const TIMER_EARLY_MS = 1
 
-/** By then a healthy member has answered or said that it loads the value, or else a backup has (requests.md Q4). */
+/** Within this time, a healthy primary or backup has sent a value or a `waiting` reply (requests.md Q4). */
 export const ANSWERS_WITHIN_MS = 150
 /**
- * Processes that have just started compile their code, often several at once on one machine. So a process gives all
- * others more time after its first link. Otherwise each one would call the origin for the first keys after a deploy.
+ * Newly started processes are slow while they compile their code, often several on one machine. For this long after its
+ * first link, a process therefore waits `START_ANSWERS_WITHIN_MS` for all peers. Otherwise every process would call the
+ * origin for the first keys after a deploy.
  */
 const START_MS = 5_000
 const START_ANSWERS_WITHIN_MS = 2_000
@@ -434,7 +469,7 @@ const START_ANSWERS_WITHIN_MS = 2_000
 export class PeerLatency {
   readonly capacity = new CallCapacity()
   isSilent = false
-  /** The call that the peer has last answered with a stored value. */
+  /** The id of the last call that the peer answered with a stored value. */
   lastHitId = 0
   readonly #clock: Clock
   readonly #onLate: (why: Slowness) => void
@@ -447,7 +482,7 @@ export class PeerLatency {
   #sampledAtMs = Number.NEGATIVE_INFINITY
   /** The peer is silent after this time without an answer. */
   #limitMs = SILENCE_MS_MIN
-  /** The last time for which the peer or this process was paused beyond the limit; 0 if that is forgotten. */
+  /** The length of the last stall beyond the limit, of the peer or of this process; 0 once the limit is reset. */
   #lastStallMs = 0
   #slowAtMs = 0
   #cancelTimer: Cancel | undefined
@@ -459,17 +494,18 @@ export class PeerLatency {
   }
 
   /**
-   * Notes a request that a healthy peer answers at once. Returns the number of calls that its duration stands for, or 0
-   * if it is not to be measured.
+   * Records a request that a healthy peer answers immediately. Returns its weight as a latency sample, which is the
+   * number of calls that it represents, or 0 if it is not sampled.
    */
   requestSent(call: OpenCall, nowMs: number): number {
     this.#latest = call
     if (this.#waitingSinceMs === 0) {
       this.#waitingSinceMs = nowMs
       this.#quarters = 0
-      if (this.#cancelTimer === undefined) this.#lookIn(this.#currentLimitMs() / QUARTERS)
+      if (this.#cancelTimer === undefined) this.#scheduleCheck(this.#currentLimitMs() / QUARTERS)
     }
-    const requests = ++this.#requestsSinceSample
+    this.#requestsSinceSample++
+    const requests = this.#requestsSinceSample
     if (requests < SAMPLE_EVERY && nowMs - this.#sampledAtMs < SAMPLE_GAP_MS) return 0
     this.#requestsSinceSample = 0
     this.#sampledAtMs = nowMs
@@ -483,8 +519,8 @@ export class PeerLatency {
   }
 
   /**
-   * `ANSWERS_WITHIN_MS` for this peer. After a stall it is twice the limit for a silence, because no two stalls are equal.
-   * A peer that is silent for longer than that limit is probably dead.
+   * `ANSWERS_WITHIN_MS`, adapted to this peer. After a stall it is twice the silence limit, because stalls vary in
+   * length. A peer that is already silent is probably dead, and gets no extra time.
    */
   get answersWithinMs(): number {
     const limitMs = this.#currentLimitMs()
@@ -498,7 +534,7 @@ export class PeerLatency {
   }
 
   #currentLimitMs(): number {
-    // Most peers have never stalled. Then a call need not look at the clock.
+    // Most peers have never stalled, and the first condition saves their calls a read of the clock.
     if (this.#limitMs > SILENCE_MS_MIN && this.#clock.monotonic() - this.#slowAtMs > REMEMBERED_MS) {
       this.#limitMs = SILENCE_MS_MIN
       this.#lastStallMs = 0
@@ -513,26 +549,27 @@ export class PeerLatency {
     this.#slowAtMs = this.#clock.monotonic()
   }
 
-  #lookIn(ms: number): void {
+  #scheduleCheck(ms: number): void {
     const dueMs = this.#clock.monotonic() + ms
     this.#cancelTimer = this.#clock.after(ms, () => {
       this.#cancelTimer = undefined
       const lateMs = this.#clock.monotonic() - dueMs
       if (lateMs > this.#currentLimitMs()) this.#stalled(lateMs)
-      // Without an open question, there is nothing to wait for. A later request starts the timer again.
-      if (!this.isSilent && (this.#waitingSinceMs > 0 || this.#latest?.isUnanswered === true)) this.#look()
+      // The timer stops when no request is unanswered. The next request restarts it.
+      if (!this.isSilent && (this.#waitingSinceMs > 0 || this.#latest?.isUnanswered === true)) this.#checkSilence()
     })
   }
 
-  #look(): void {
+  #checkSilence(): void {
     const nowMs = this.#clock.monotonic()
     const quarterMs = this.#currentLimitMs() / QUARTERS
-    // After a stall of this process, an answer may lie unread in the socket. So no turn counts for more than a quarter.
+    // After a stall of this process, an answer may be sitting unread in the socket. One check therefore advances the
+    // silence by at most a quarter of the limit.
     const earliestMs = nowMs - (this.#quarters + 1) * quarterMs
     this.#waitingSinceMs = this.#waitingSinceMs === 0 ? nowMs : Math.max(this.#waitingSinceMs, earliestMs)
     this.#quarters = Math.floor((nowMs - this.#waitingSinceMs + TIMER_EARLY_MS) / quarterMs)
     this.isSilent = this.#quarters >= QUARTERS
-    if (!this.isSilent) this.#lookIn(this.#waitingSinceMs + (this.#quarters + 1) * quarterMs - nowMs)
+    if (!this.isSilent) this.#scheduleCheck(this.#waitingSinceMs + (this.#quarters + 1) * quarterMs - nowMs)
     if (this.#quarters === 0) return
     this.#slowAtMs = nowMs
     this.#onLate(this.isSilent ? 'silent' : 'slow')

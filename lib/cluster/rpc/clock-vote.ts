@@ -1,42 +1,45 @@
 /**
- * Decides which clock counts if those of two members are more than a minute apart (clock.md C1).
+ * Decides which clock wins when the mesh clocks of two members are more than a minute apart (clock.md C1).
  *
- * A mesh clock can jump forward, but it never goes back. So the member that is behind decides:
+ * A mesh clock can jump forward but never back, so the decision is made by the member that is behind:
  *
- *   the two had the same clock while they were linked ─▶ this member was paused, and takes over the other clock,
+ *   the two had the same clock while they were linked ─▶ this member was paused, and adopts the other clock,
  *                                                        because a clock can pause, but it does not jump
  *   more members have this clock ──────────────────────▶ the peer is refused until it is restarted
- *   as many or more have the other clock ──────────────▶ this member takes it over
+ *   as many or more have the other clock ──────────────▶ this member adopts it
  *
- * If only two members are left, nobody can tell which clock is right. So the later one counts, and they stay together.
+ * With only two members, there is no way to determine which clock is right. The later one wins, so they stay together.
  */
 
 import type { PeerId } from '../../base/ports/transport.ts'
 import { CLOCK_LEAD_MS_MAX } from '../../store/version.ts'
 import type { Runtime } from './runtime.ts'
 
-/** Members that refuse each other dial each other at least twice in this time. */
-const MET_MS_MAX = 70_000
+/** How long an observed clock counts. Members that refuse each other redial at least twice in this time. */
+const OBSERVED_MS_MAX = 70_000
 
 export interface ClockVoteDeps extends Pick<Runtime, 'clock' | 'meshClock' | 'log'> {
-  /** The peers with a link. They agree with this member. */
+  /** The linked peers, whose clocks agree with that of this member. */
   readonly linked: () => readonly PeerId[]
-  /** The same, and those whose second hello is still missing. They would take a jump of this clock for their own pause. */
+  /**
+   * The linked peers, plus those that are accepted but have not sent their second hello. They count in the vote,
+   * because if this clock jumped, they would conclude that they had been paused, and follow it.
+   */
   readonly accepted: () => readonly PeerId[]
 }
 
-interface MetClock {
-  /** The distance from the monotonic clock of this member. */
+interface ObservedClock {
+  /** The peer's mesh clock minus the monotonic clock of this member. */
   readonly offsetMs: number
   readonly atMs: number
-  /** The instance id of the peer, if it had a link until then, and so the same clock. */
-  readonly linkedId: number | undefined
+  /** The peer's instance id, if this entry was made when its link closed, and the two had the same clock. */
+  readonly linkedInstanceId: number | undefined
 }
 
 export class ClockVote {
   readonly #deps: ClockVoteDeps
-  /** The latest clocks of peers without a link. */
-  readonly #met = new Map<PeerId, MetClock>()
+  /** The last observed clock of each peer without a link. */
+  readonly #observed = new Map<PeerId, ObservedClock>()
   #hasWarned = false
 
   constructor(deps: ClockVoteDeps) {
@@ -44,52 +47,54 @@ export class ClockVote {
   }
 
   linkUp(peer: PeerId): void {
-    this.#met.delete(peer)
+    this.#observed.delete(peer)
   }
 
   linkDown(peer: PeerId, instanceId: number): void {
-    this.#note(peer, this.#deps.meshClock.now(), instanceId)
+    this.#record(peer, this.#deps.meshClock.now(), instanceId)
   }
 
-  /** A peer without a link has shown its clock. */
-  met(peer: PeerId, clockMs: number): void {
-    this.#note(peer, clockMs, undefined)
+  /** Records the clock of a peer without a link, and warns if most peers refuse this member. */
+  observe(peer: PeerId, clockMs: number): void {
+    this.#record(peer, clockMs, undefined)
     const { refusal } = this
     if (refusal !== undefined && !this.#hasWarned) this.#deps.log.warn({ code: 'CACHEMESH_CLOCK' }, refusal)
     this.#hasWarned = refusal !== undefined
   }
 
-  /** The clock of the peer is too far ahead. Returns true if this member has taken it over. */
+  /** Holds the vote on a peer whose clock is too far ahead. Returns true if this member has adopted that clock. */
   follow(peer: PeerId, clockMs: number, instanceId: number): boolean {
     const { meshClock, accepted } = this.#deps
-    const wasPaused = this.#met.get(peer)?.linkedId === instanceId && clockMs - meshClock.now() > CLOCK_LEAD_MS_MAX
-    this.met(peer, clockMs)
+    const wasPaused =
+      this.#observed.get(peer)?.linkedInstanceId === instanceId && clockMs - meshClock.now() > CLOCK_LEAD_MS_MAX
+    this.observe(peer, clockMs)
     const theirs = this.#distances(clockMs).filter(ms => Math.abs(ms) <= CLOCK_LEAD_MS_MAX).length
     const ours = 1 + accepted().filter(other => other !== peer).length
     return (wasPaused || theirs >= ours) && meshClock.takeOver(clockMs)
   }
 
-  /** Why most others refuse this member, and what to do. Undefined if they do not. */
+  /** If most peers refuse this member because of its clock, a message for the operator. Otherwise undefined. */
   get refusal(): string | undefined {
     const { clock, meshClock, linked } = this.#deps
-    // A peer that refuses this member shows its clock again and again. One that has left does not.
-    const isShown = (met: MetClock): boolean => met.linkedId === undefined && clock.monotonic() - met.atMs <= MET_MS_MAX
-    const shown = [...this.#met.values()].filter(isShown)
-    const behind = this.#distances(meshClock.now(), shown).filter(ms => ms < -CLOCK_LEAD_MS_MAX)
+    // Only recent observations count: a peer that refuses this member keeps redialling, but one that has left does not.
+    const isRecent = (seen: ObservedClock): boolean =>
+      seen.linkedInstanceId === undefined && clock.monotonic() - seen.atMs <= OBSERVED_MS_MAX
+    const recent = [...this.#observed.values()].filter(isRecent)
+    const behind = this.#distances(meshClock.now(), recent).filter(ms => ms < -CLOCK_LEAD_MS_MAX)
     if (behind.length <= 1 + linked().length) return undefined
     const minutes = Math.round(Math.min(...behind.map(Math.abs)) / 60_000)
     return `${behind.length} members refuse this one, because its clock is ${minutes} min ahead of theirs. Restart this process: it then takes over their clock.`
   }
 
-  #note(peer: PeerId, clockMs: number, linkedId: number | undefined): void {
+  #record(peer: PeerId, clockMs: number, linkedInstanceId: number | undefined): void {
     const atMs = this.#deps.clock.monotonic()
-    for (const [other, met] of this.#met) if (atMs - met.atMs > MET_MS_MAX) this.#met.delete(other)
-    this.#met.set(peer, { offsetMs: clockMs - atMs, atMs, linkedId })
+    for (const [other, seen] of this.#observed) if (atMs - seen.atMs > OBSERVED_MS_MAX) this.#observed.delete(other)
+    this.#observed.set(peer, { offsetMs: clockMs - atMs, atMs, linkedInstanceId })
   }
 
-  /** How far the clocks of peers without a link are ahead of this time. */
-  #distances(meshMs: number, clocks = [...this.#met.values()]): number[] {
+  /** How far each observed clock is ahead of `meshMs`. */
+  #distances(meshMs: number, clocks = [...this.#observed.values()]): number[] {
     const offsetMs = meshMs - this.#deps.clock.monotonic()
-    return clocks.map(met => met.offsetMs - offsetMs)
+    return clocks.map(seen => seen.offsetMs - offsetMs)
   }
 }

@@ -1,63 +1,65 @@
 /**
- * Deadlines of many calls with few timers, because a timer for each call would cost more than the call.
+ * Tracks the deadlines of many calls with a few timers, because a timer per call would cost more than the call.
  *
- * Nearly all calls have the same timeout. Waits with equal timeouts form a queue in the order of their deadlines. One
- * timer for the first of them serves the whole queue. A wait that ends early leaves the queue, and the timer goes on.
- * When it fires, it is set again for the wait that is first by then.
+ * Nearly all calls have the same timeout. Entries with equal timeouts expire in the order in which they were added, so
+ * they form a FIFO queue with a single timer for its head. An entry that is cleared early leaves the queue without
+ * touching the timer. When the timer fires, it is set again for the entry that is the head by then.
  *
- * Not promised: an order between queues. Waits of different lengths that expire at the same moment expire in any order.
+ * There is no order between queues: entries with different timeouts that are due together expire in any order.
  */
 import type { Cancel, Clock } from '../../base/ports/runtime.ts'
 
-/** Empty queues that may stay until their timer fires. Beyond that, an empty queue is removed at once. */
+/**
+ * Up to this number of queues, an empty one is kept for reuse until its timer fires. Beyond it, it is removed at once.
+ */
 const IDLE_QUEUES_MAX = 8
 
-export class DeadlineQueue<W extends DeadlineEntry> {
+export class DeadlineQueue<E extends DeadlineEntry> {
   readonly #clock: Clock
-  readonly #onDue: (wait: W) => void
+  readonly #onDue: (entry: E) => void
   /** By timeout in milliseconds. */
   readonly #queues = new Map<number, Queue>()
   #size = 0
 
-  constructor(clock: Clock, onDue: (wait: W) => void) {
+  constructor(clock: Clock, onDue: (entry: E) => void) {
     this.#clock = clock
     this.#onDue = onDue
   }
 
-  /** The number of waits with a deadline. */
+  /** The number of entries with a deadline. */
   get size(): number {
     return this.#size
   }
 
-  /** Sets the deadline to `timeoutMs` from now. An earlier deadline of this wait no longer counts. */
-  set(wait: W, timeoutMs: number): void {
-    this.clear(wait)
+  /** Sets the deadline to `timeoutMs` from now, replacing any previous deadline of this entry. */
+  set(entry: E, timeoutMs: number): void {
+    this.clear(entry)
     const queue = this.#queueOf(timeoutMs)
-    wait.dueMs = this.#clock.monotonic() + timeoutMs
-    wait.queue = queue
-    wait.previous = queue.last
-    if (queue.last === undefined) queue.first = wait
-    else queue.last.next = wait
-    queue.last = wait
+    entry.dueMs = this.#clock.monotonic() + timeoutMs
+    entry.queue = queue
+    entry.previous = queue.last
+    if (queue.last === undefined) queue.first = entry
+    else queue.last.next = entry
+    queue.last = entry
     this.#size++
     if (queue.cancelTimer === undefined) this.#startTimer(queue, timeoutMs)
   }
 
-  clear(wait: W): void {
-    const { queue, previous, next } = wait
+  clear(entry: E): void {
+    const { queue, previous, next } = entry
     if (queue === undefined) return
     this.#size--
     if (previous === undefined) queue.first = next
     else previous.next = next
     if (next === undefined) queue.last = previous
     else next.previous = previous
-    wait.queue = undefined
-    wait.previous = undefined
-    wait.next = undefined
+    entry.queue = undefined
+    entry.previous = undefined
+    entry.next = undefined
     if (queue.first === undefined && this.#queues.size > IDLE_QUEUES_MAX) this.#remove(queue)
   }
 
-  /** The timer of an empty queue would keep a member that has left in memory. */
+  /** Removes the empty queues, whose timers would keep a member in memory after it has left. */
   removeIdle(): void {
     for (const queue of this.#queues.values()) if (queue.first === undefined) this.#remove(queue)
   }
@@ -77,10 +79,11 @@ export class DeadlineQueue<W extends DeadlineEntry> {
 
   #timerFired(queue: Queue): void {
     const nowMs = this.#clock.monotonic()
-    // The callbacks may add waits. The timer still counts as set, because the queue may have earlier ones.
-    for (let wait = queue.first; wait !== undefined && wait.dueMs <= nowMs; wait = queue.first) {
-      this.clear(wait as W)
-      this.#onDue(wait as W)
+    // `cancelTimer` stays set during the loop. Otherwise a callback that adds an entry would start a timer for it,
+    // although the queue may hold entries that are due sooner.
+    for (let entry = queue.first; entry !== undefined && entry.dueMs <= nowMs; entry = queue.first) {
+      this.clear(entry as E)
+      this.#onDue(entry as E)
     }
     queue.cancelTimer = undefined
     if (queue.first === undefined) this.#remove(queue)
@@ -94,7 +97,7 @@ export class DeadlineQueue<W extends DeadlineEntry> {
   }
 }
 
-/** Something with a deadline, and its place in a queue. Classes that wait extend it. */
+/** The base class of anything with a deadline: a node of the intrusive list that forms a queue. */
 export class DeadlineEntry {
   dueMs = 0
   queue: Queue | undefined
@@ -102,7 +105,7 @@ export class DeadlineEntry {
   next: DeadlineEntry | undefined
 }
 
-/** A linked list of waits with the same timeout. */
+/** A doubly linked list of the entries with the same timeout. */
 interface Queue {
   readonly timeoutMs: number
   first: DeadlineEntry | undefined

@@ -1,6 +1,6 @@
 /**
- * Building blocks of messages. A `Field` writes and reads one value, and checks each value that it reads. A layout is a
- * list of named fields, and the type of a message is derived from it.
+ * The codecs from which messages are built. A `Field` encodes and decodes one value, and validates what it decodes. A
+ * layout is a list of named fields, from which the type of a message is derived.
  *
  * The fields that many messages share are at the end: keys, caches, members, values and write ids.
  */
@@ -21,7 +21,7 @@ const smallCount = (max: number, name: string): Field<number> => ({
   write: (to, value) => to.u8(value),
   read: from => inRange(from.u8(), max, name)
 })
-/** Any number, also Infinity, but never NaN. A comparison with NaN is always false. */
+/** Any number including Infinity. NaN is rejected, because every comparison with it is false. */
 export const real: Field<number> = {
   write: (to, value) => to.f64(value),
   read: from => {
@@ -54,19 +54,19 @@ const NO_VALUES: readonly never[] = []
 export const listOf = <T>(field: Field<T>, max: number, name: string): Field<readonly T[]> => ({
   write: (to, values) => {
     to.u32(values.length)
-    // This loop sees arrays of all kinds, so the engine would make an object for each step of an iterator.
+    // Not `for…of`: this loop sees arrays of all element kinds, so V8 would allocate an object for each iteration.
     for (let i = 0; i < values.length; i++) field.write(to, values[i] as T)
   },
   read: from => {
     const length = from.length(max, name)
     if (length === 0) return NO_VALUES
-    // The list grows with the bytes that are really there. A false length must not allocate memory.
+    // Grow the list as elements are decoded, so that a forged length cannot allocate memory.
     const values = [field.read(from)]
     for (let i = 1; i < length; i++) values.push(field.read(from))
     return values
   }
 })
-/** One byte says whether the value follows. */
+/** A presence byte, followed by the value if there is one. */
 export const optional = <T>(field: Field<T>): Field<T | undefined> => ({
   write: (to, value) => {
     flag.write(to, value !== undefined)
@@ -74,7 +74,7 @@ export const optional = <T>(field: Field<T>): Field<T | undefined> => ({
   },
   read: from => (flag.read(from) ? field.read(from) : undefined)
 })
-/** A field that a later release has added. `before` is its value in the messages of earlier wire versions. */
+/** A field that was added in wire version `version`. In messages of earlier versions, it decodes as `before`. */
 export const since = <T>(version: number, field: Field<T>, before: T): Field<T> => ({
   write: (to, value) => {
     if (to.version >= version) field.write(to, value)
@@ -82,11 +82,11 @@ export const since = <T>(version: number, field: Field<T>, before: T): Field<T> 
   read: from => (from.version >= version ? field.read(from) : before)
 })
 /**
- * The fields one after the other. `start` has values that are not sent.
+ * Encodes the fields of a layout in order. `start` holds constant properties, which are not sent but added on decoding.
  *
- * Each layout gets functions of its own, compiled from generated source code. A function for all layouts would see
- * objects of a hundred shapes, and the engine would look up each field by its slowest way. So a write with a backup
- * took an eighth longer.
+ * Each layout gets its own functions, compiled from generated source code. A single function for all layouts would see
+ * a hundred object shapes, so its property accesses would be megamorphic. That made a write with a backup take an
+ * eighth longer.
  */
 export const object = <L extends Layout, S extends object = object>(layout: L, start?: S): Field<Fields<L> & S> => {
   const names = Object.keys(layout)
@@ -94,7 +94,9 @@ export const object = <L extends Layout, S extends object = object>(layout: L, s
   return (generated(names, fields, start) ?? interpreted(names, fields, start)) as Field<Fields<L> & S>
 }
 
-/** Undefined in a process that forbids code generation from strings (`node --disallow-code-generation-from-strings`). */
+/**
+ * Undefined in a process that forbids code generation from strings (`node --disallow-code-generation-from-strings`).
+ */
 function generated(
   names: readonly string[],
   fields: readonly Field<unknown>[],
@@ -124,7 +126,7 @@ function interpreted(names: readonly string[], fields: readonly Field<unknown>[]
   }
 }
 
-/** One of several layouts. The value says which, as a message does. */
+/** A tagged union of layouts. As in a message, the property `type` selects one. */
 export const anyOf = <L extends Readonly<Record<string, Layout>>>(layouts: L): Field<Typed<L>> => {
   const types = Object.keys(layouts)
   const fields = types.map(type => object(layouts[type] as Layout, { type })) as unknown as readonly Field<Typed<L>>[]
@@ -142,7 +144,7 @@ export const anyOf = <L extends Readonly<Record<string, Layout>>>(layouts: L): F
   }
 }
 
-/** Reads a field that nothing may follow. */
+/** Decodes a field, and rejects any trailing bytes. */
 export function readWhole<T>(field: Field<T>, from: ByteReader): T {
   const value = field.read(from)
   from.end('the last field')
@@ -175,7 +177,9 @@ export type Fields<L> = { readonly [K in keyof L]: L[K] extends Field<infer T> ?
 const KEY_TEXT_MAX = 8 * 1024
 const NAMESPACE_TEXT_MAX = 1024
 const PEER_TEXT_MAX = 256
-/** A loader may return a value above `maxValueBytes`. Its callers get the value, and no member stores it. */
+/**
+ * Above `maxValueBytes`, because a loader may return a larger value, which its callers receive but no member stores.
+ */
 const VALUE_BYTES_MAX = 15 * 1024 * 1024
 
 export const keyText = text(KEY_TEXT_MAX, 'key')
@@ -186,18 +190,18 @@ export const regionName = text(256, 'region')
 export const name = { namespace: namespaceText, key: keyText }
 export const valueBytes = bytes(VALUE_BYTES_MAX, 'value')
 
-/** The id of a write. With it the write is made at most once, however often it is sent (requests.md Q1). */
+/** Identifies a write, so that it is applied at most once, however often it is retried (requests.md Q1). */
 export const writeId = object({
   instanceId: real,
   number: real,
   /** The lowest number that the caller may still send. The deduplication table may drop all lower ones. */
   openFrom: real,
-  /** The deadline by the mesh clock. After it the write is never made. */
+  /** The deadline, by the mesh clock. After it, the write is never applied. */
   untilMs: real
 })
 
 export const MEMBERS_MAX = 4096
-/** Backups of one record, beside its primary. */
+/** Maximum number of backups of a record, in addition to its primary. */
 export const BACKUPS_MAX = 3
 /** A value of `backupAcks`: the write waits for all backups. */
 export const ACKS_ALL = 255

@@ -1,11 +1,12 @@
 /**
- * Gossip of one kind: values of one type, written as bytes and published to all members that subscribe.
+ * A typed gossip topic: encodes values of one type, and publishes them to all members that subscribe.
  *
- * Received bytes are read with the same distrust as a frame. Any process with the secret of the mesh may have sent
- * them, and no member can tell which. Only the reading is guarded. An error in a listener is a bug of this process. It
- * is thrown, and not counted as a malformed message.
+ * Received bytes are validated like a frame, because any process with the secret of the mesh may have sent them, and
+ * the sender is unknown. Only errors in decoding are caught. An error in a listener is a bug in this process, so it
+ * propagates, and is not counted as a malformed message.
  *
- * Members of several releases get the same bytes. So they have the oldest wire version of the sender, which stands first.
+ * Members of all releases receive the same bytes. A message therefore uses the oldest wire version that its sender
+ * speaks, and begins with that version (membership.md M10).
  */
 
 import { ByteReader, ByteWriter } from '../../base/bytes.ts'
@@ -25,7 +26,7 @@ export class Gossip<T> {
   readonly #field: Field<T>
   readonly #topic: string
 
-  /** The topic has this name, behind that of the mesh. */
+  /** The topic is `name`, prefixed with the mesh and the region. */
   constructor(name: string, field: Field<T>, deps: GossipDeps) {
     this.#deps = deps
     this.#name = name
@@ -56,8 +57,8 @@ export class Gossip<T> {
       return readWhole(this.#field, from)
     } catch (error) {
       this.#deps.stats.linksRefusedTotal++
-      const complaint = { err: error, type: `gossip of ${this.#name}`, code: 'CACHEMESH_GOSSIP_REFUSED' }
-      this.#deps.throttledLog.warn(complaint, `refused a malformed gossip message about ${this.#name}`)
+      const details = { err: error, type: `gossip of ${this.#name}`, code: 'CACHEMESH_GOSSIP_REFUSED' }
+      this.#deps.throttledLog.warn(details, `refused a malformed gossip message about ${this.#name}`)
       return undefined
     }
   }

@@ -1,13 +1,13 @@
 /**
- * Turns links of the transport into peers of the mesh, and hands each message to the module that listens for it.
+ * Admits the links of the transport as peers of the mesh, and dispatches each received message to its module.
  *
- * Each end says hello in the data lane. Once it accepts the hello of the other end, it says hello in the bulk lane too. So
- * a link is up at both ends or at none. Before that, nothing else is read from it, and the other modules do not know the
- * peer.
+ * Each end sends a hello in the data lane. Once it has accepted the hello of the other end, it confirms that with a
+ * second hello in the bulk lane. A link is therefore up at both ends or at neither. Until it is up, no other message is
+ * dispatched, and the other modules do not see the peer.
  *
- *   transport up ─▶ hello ─▶ its hello is right ─▶ hello in the bulk lane ─▶ its second hello ─▶ peer up ─▶ … ─▶ peer down
- *                              │                                               └ another region ─▶ contact up
- *                              └ other mesh, release, placement or clock ─▶ closed and counted
+ *   transport up ─▶ first hello ─▶ peer's hello is valid ─▶ second hello ─▶ peer's second hello ─▶ up ─▶ … ─▶ down
+ *                                    │                                        └ another region ─▶ contactUp
+ *                                    └ other mesh, release, placement or clock ─▶ closed and counted
  */
 
 import { Malformed } from '../../base/bytes.ts'
@@ -30,19 +30,32 @@ import type { Outbox } from './outbox.ts'
 import type { Runtime } from './runtime.ts'
 import type { RpcServer } from './server.ts'
 
-/** So many received bytes get an answer. Pings and answers are far smaller, so an idle link stays idle. */
-const ANSWERED_BYTES = 4_096
-/** The answers are at least this far apart. Others are asked about a peer only after twice as long. */
-const ANSWER_EVERY_MS = 250
 /**
- * A peer that fails authentication is logged again after this time. It may dial every second, because two meshes may
- * look for their members in one range of ports.
+ * A heartbeat acknowledges this many received bytes. Pings and heartbeats are far smaller, so an idle link stays idle.
+ */
+const HEARTBEAT_AFTER_BYTES = 4_096
+/**
+ * Minimum interval between heartbeats: half of the silence after which a peer starts indirect probes
+ * (membership.md M4).
+ */
+const HEARTBEAT_EVERY_MS = 250
+/**
+ * Minimum interval between warnings about the same refused peer. It may dial every second, for example if two meshes
+ * search the same range of ports.
  */
 const AUTH_WARNING_QUIET_MS = 600_000
-/** All that a member of another region may send (`region-messages.ts`). */
+/** The only messages that are accepted from a member of another region (`region-messages.ts`). */
 const REGION_MESSAGES: ReadonlySet<MessageType> = new Set([
-  ...(['regionChanges', 'regionChanged', 'regionRead', 'regionValue', 'regionStarted', 'regionTold'] as const),
-  ...(['waiting', 'cancel', 'overloaded', 'internalError'] as const)
+  'regionChanges',
+  'regionChanged',
+  'regionRead',
+  'regionValue',
+  'regionStarted',
+  'regionTold',
+  'waiting',
+  'cancel',
+  'overloaded',
+  'internalError'
 ])
 
 export interface LinksDeps extends Pick<Runtime, 'clock' | 'meshClock' | 'stats' | 'log' | 'throttledLog'> {
@@ -55,41 +68,41 @@ export interface LinksDeps extends Pick<Runtime, 'clock' | 'meshClock' | 'stats'
   readonly otherRegions?: readonly string[]
 }
 
-/** Messages without a reply. */
-type Listened = Exclude<Notice, MessageOf<'hello' | 'cancel' | 'traceparent'>>
+/** The notices that other modules can listen for. */
+type ListenedNotice = Exclude<Notice, MessageOf<'hello' | 'cancel' | 'traceparent'>>
 
-/** A link of the transport. */
+/** The state of a link, from the moment at which the transport reports it. */
 interface Link {
   readonly relay: PeerId | undefined
-  /** This member accepts the peer. */
+  /** The peer's hello, once this member has accepted it. */
   hello: MessageOf<'hello'> | undefined
-  /** The hello, even if its clock was too far ahead. Other frames may overtake the second one. */
+  /** The peer's hello, kept even if its clock was too far ahead, because other frames may overtake the second hello. */
   firstHello?: MessageOf<'hello'>
-  /** Both accept each other. */
+  /** Both ends have accepted each other. */
   isUp: boolean
   /** The region of the peer, if it is another one. */
   region: string | undefined
-  /** When the last bytes came. */
+  /** When bytes were last received. */
   heardAtMs: number
-  /** When this member last answered bytes, and how many have come since. */
-  answeredAtMs: number
-  unansweredBytes: number
+  /** When this member last sent a heartbeat. */
+  heartbeatAtMs: number
+  /** The bytes received since then. */
+  bytesSinceHeartbeat: number
   /** The hash of the peer's view in its last frame. */
   viewHash: number | undefined
-  /** Ends the wait for its hello. */
-  readonly disarm: Cancel
+  readonly cancelHelloTimeout: Cancel
 }
 
 export class Links implements LinkEvents {
-  /** The peer belongs to the mesh, and accepts this member. */
+  /** The peer belongs to the mesh, and both ends have accepted each other. */
   readonly up = new Signal<{
     readonly peer: PeerId
     readonly hello: MessageOf<'hello'>
-    /** The member that passes the bytes of this link on. */
+    /** The member that relays this link, if it is not direct. */
     readonly relay: PeerId | undefined
   }>()
   readonly down = new Signal<PeerId>()
-  /** The same for members of other regions. For all other modules, they do not exist. */
+  /** Like `up` and `down`, for members of other regions. `has` and `peers` do not include them. */
   readonly contactUp = new Signal<{ readonly peer: PeerId; readonly region: string }>()
   readonly contactDown = new Signal<PeerId>()
   /** The hash of the peer's view has changed, or differs from that of this member. */
@@ -106,7 +119,7 @@ export class Links implements LinkEvents {
   constructor(deps: LinksDeps) {
     this.#deps = deps
     const { clock, throttledLog } = deps
-    this.#clockVote = new ClockVote({ ...deps, linked: () => this.peers(), accepted: () => this.#accepted() })
+    this.#clockVote = new ClockVote({ ...deps, linked: () => this.peers(), accepted: () => this.#acceptedPeers() })
     this.#inbox = new Inbox({
       clock,
       throttledLog,
@@ -114,8 +127,8 @@ export class Links implements LinkEvents {
     })
   }
 
-  /** From now on this listener gets all messages of these types. */
-  listen<K extends Listened['type']>(
+  /** Registers the listener for these message types. Each type has one listener. */
+  listen<K extends ListenedNotice['type']>(
     types: readonly K[],
     listener: (peer: PeerId, message: MessageOf<K>) => void
   ): void {
@@ -132,7 +145,7 @@ export class Links implements LinkEvents {
     return this.#clockVote.refusal
   }
 
-  /** True while a link waits for its hello. */
+  /** True while any link is still exchanging hellos. */
   get isGreeting(): boolean {
     return [...this.#links.values()].some(({ isUp }) => !isUp)
   }
@@ -146,12 +159,12 @@ export class Links implements LinkEvents {
     return this.#links.get(peer)?.region
   }
 
-  /** The member that passes on the bytes of the link to this peer, if there is one. */
+  /** The member that relays the link to this peer, if it is not direct. */
   relayOf(peer: PeerId): PeerId | undefined {
     return this.#links.get(peer)?.relay
   }
 
-  /** The peers whose bytes have come since then. */
+  /** The peers from which bytes have been received since `sinceMs`. */
   heardSince(sinceMs: number): PeerId[] {
     const heard: PeerId[] = []
     this.#links.forEach((link, peer) => {
@@ -168,40 +181,40 @@ export class Links implements LinkEvents {
     const { clock, outbox, hello } = this.#deps
     const tooLate = `it has not accepted this member within ${DIAL_STEP_MS_MAX} ms`
     outbox.open(peer, hello())
-    const disarm = clock.after(DIAL_STEP_MS_MAX, () => void this.#refuse(peer, tooLate))
+    const cancelHelloTimeout = clock.after(DIAL_STEP_MS_MAX, () => void this.#refuse(peer, tooLate))
     const link = {
       relay,
       hello: undefined,
       isUp: false,
       region: undefined,
       heardAtMs: clock.monotonic(),
-      answeredAtMs: 0,
-      unansweredBytes: 0,
+      heartbeatAtMs: 0,
+      bytesSinceHeartbeat: 0,
       viewHash: undefined,
-      disarm
+      cancelHelloTimeout
     }
     this.#links.set(peer, link)
   }
 
   onDown(peer: PeerId, reason: string): void {
-    // Replies that have arrived still count.
+    // Dispatch the messages that have already arrived, so that their calls do not fail below.
     this.#inbox.finish()
     const link = this.#links.get(peer)
     this.#links.delete(peer)
-    link?.disarm()
+    link?.cancelHelloTimeout()
     this.#deps.outbox.close(peer)
     this.#deps.log.debug({ peer, reason }, 'link down')
     if (link?.hello === undefined || !link.isUp) return this.refused.emit(peer)
     this.#clockVote.linkDown(peer, link.hello.record.instanceId)
-    // Its requests are cancelled first. Otherwise one of them could get the lease that the peer has just lost.
+    // Cancel the peer's requests first. Otherwise one of them could be granted the lease that the peer has just lost.
     this.#deps.server.linkDown(peer)
-    // The calls fail last, because their callers try again at once. They must not choose this peer.
+    // Fail the open calls last: their callers retry immediately, and must already see this peer as down.
     if (link.region === undefined) this.down.emit(peer)
     else this.contactDown.emit(peer)
     this.#deps.client.linkDown(peer)
   }
 
-  /** A transport that stops does not report its links as closed. Open calls would then wait until their deadlines. */
+  /** Reports all links as down. A stopping transport does not, so open calls would wait until their deadlines. */
   stop(): void {
     for (const peer of [...this.#links.keys()]) this.onDown(peer, 'this member has left')
   }
@@ -211,18 +224,19 @@ export class Links implements LinkEvents {
   }
 
   /**
-   * Any bytes show that the peer is alive (membership.md M4). Its pings may wait behind them, so it gets no pong. An empty
-   * frame tells it that they arrive.
+   * Any received bytes prove that the peer is alive (membership.md M4). The peer needs the same proof, but its pings
+   * may be queued behind those bytes, and get no pong. This member therefore acknowledges the bytes with an empty
+   * frame.
    */
   onBytes(peer: PeerId, count: number): void {
     const link = this.#links.get(peer)
     if (link === undefined) return
     link.heardAtMs = this.#deps.clock.monotonic()
-    link.unansweredBytes += count
-    if (!link.isUp || link.unansweredBytes < ANSWERED_BYTES || link.heardAtMs - link.answeredAtMs < ANSWER_EVERY_MS)
-      return
-    link.answeredAtMs = link.heardAtMs
-    link.unansweredBytes = 0
+    link.bytesSinceHeartbeat += count
+    if (!link.isUp || link.bytesSinceHeartbeat < HEARTBEAT_AFTER_BYTES) return
+    if (link.heardAtMs - link.heartbeatAtMs < HEARTBEAT_EVERY_MS) return
+    link.heartbeatAtMs = link.heardAtMs
+    link.bytesSinceHeartbeat = 0
     this.#deps.outbox.beat(peer)
   }
 
@@ -249,18 +263,18 @@ export class Links implements LinkEvents {
     const frame = this.#read(peer, bytes)
     if (frame === undefined) return
     const isFirstHello = lane === 'data' && frame.messages.length === 1 && frame.messages[0]?.message.type === 'hello'
-    // The second hello may overtake the first one, whose clock is out of date then.
+    // If the second hello has overtaken the first, the clock in the first is out of date.
     if (isFirstHello && link.hello !== undefined) return
-    // After its first hello, a peer sends something only if it accepts this member.
+    // Any frame after the first hello proves that the peer has accepted this member.
     if (!this.#accepts(peer, link, frame, isFirstHello) || isFirstHello) return
-    if (!link.isUp) this.#greeted(peer, link)
+    if (!link.isUp) this.#markUp(peer, link)
     if (frame.messages.some(({ message }) => this.#isAnswer(message.type)))
       this.#deps.client.heard(peer, link.heardAtMs)
     if (link.region === undefined) this.#compareViews(peer, link, frame.viewHash)
     this.#inbox.add(peer, frame.messages, bytes)
   }
 
-  /** A reply, a pong or the second hello. Any other message may come from a peer that does not hear this member. */
+  /** True for a reply, a pong or the second hello. Only these prove that the peer receives what this member sends. */
   #isAnswer(type: MessageType): boolean {
     if (this.#listeners.has(type)) return type === 'pong'
     return !this.#deps.server.handles(type) && type !== 'cancel' && type !== 'traceparent'
@@ -276,7 +290,7 @@ export class Links implements LinkEvents {
     try {
       return readFrame(bytes)
     } catch (error) {
-      // Any error here means that the peer has sent bytes that no member would send.
+      // Whatever the error, the peer has sent bytes that no correct member would send.
       this.#refuse(peer, error instanceof Malformed ? error.message : `unreadable frame (${(error as Error).name})`)
       return undefined
     }
@@ -284,58 +298,64 @@ export class Links implements LinkEvents {
 
   #accepts(peer: PeerId, link: Link, { clockMs, viewHash, messages }: Frame, isFirstHello: boolean): boolean {
     const first = link.firstHello ?? messages[0]?.message
-    // The last data member has a view without data members while it hands over its records.
+    // While the last data member leaves and hands over its records, its view has no data members, and the hash 0.
     const isHandingOver = first?.type === 'hello' && first.record.status === 'leaving' && first.record.weight > 0
-    // A peer that knows data members has the clock of their mesh. It may be none itself: a thread meets its application.
+    // A peer with data members in its view has the clock of their mesh (clock.md C1). It need not be a data member
+    // itself, for example when a data thread links to its application.
     const isOfMesh = viewHash !== 0 || isHandingOver
-    // Two processes of one machine meet before they find the mesh. The later one must not bring their clock into it.
+    // Processes of one machine link to each other before they find the mesh. Once this one has met the mesh, it ignores
+    // the clock of a neighbour that has not, which could bring the machine's wrong clock back in.
     if (link.isUp && !isOfMesh && this.#hasMetMesh) return true
-    const objection = link.hello === undefined ? this.#objection(peer, first) : undefined
-    // A process that does not belong to the mesh must not set its clock.
-    if (objection !== undefined) return this.#refuse(peer, objection)
+    const refusalReason = link.hello === undefined ? this.#refusalReason(peer, first) : undefined
+    // Refuse before looking at the clock, so that a process from outside the mesh cannot set it.
+    if (refusalReason !== undefined) return this.#refuse(peer, refusalReason)
     this.#hasMetMesh ||= isOfMesh
-    if (link.hello !== undefined) return this.#isInTime(peer, clockMs, link.hello, isOfMesh)
+    if (link.hello !== undefined) return this.#acceptsClock(peer, clockMs, link.hello, isOfMesh)
     const hello = first as MessageOf<'hello'>
     link.firstHello = hello
-    // Without any data member, only the refusal of several peers shows that they have the clock of a mesh.
+    // If no data member is left, the only sign that the peers have the clock of a mesh is that several refuse this one.
     const isJoining = isOfMesh || (this.peers().length === 0 && this.#clockVote.refusal !== undefined)
-    if (this.#deps.meshClock.hear(clockMs, isJoining, isFirstHello)) this.#clockVote.met(peer, clockMs)
-    // A peer that has just started takes over the clock of this member now. Its second hello shows that.
-    else if (isFirstHello || !this.#isInTime(peer, clockMs, hello, isOfMesh)) return false
+    if (this.#deps.meshClock.hear(clockMs, isJoining, isFirstHello)) this.#clockVote.observe(peer, clockMs)
+    // The peer's clock is too far ahead. If it has just started, it is about to adopt the clock of this member, so the
+    // decision waits for its second hello.
+    else if (isFirstHello || !this.#acceptsClock(peer, clockMs, hello, isOfMesh)) return false
     link.hello = hello
     this.#deps.outbox.accept(peer, this.#deps.hello(), Math.min(WIRE_VERSION, hello.record.speaks))
     return true
   }
 
-  #accepted(): PeerId[] {
-    return [...this.#links].filter(([, { hello }]) => hello && this.#isNear(hello.region)).map(([peer]) => peer)
+  #acceptedPeers(): PeerId[] {
+    return [...this.#links].filter(([, { hello }]) => hello && this.#isSameRegion(hello.region)).map(([peer]) => peer)
   }
 
-  #isInTime(peer: PeerId, clockMs: number, { record }: MessageOf<'hello'>, isOfMesh: boolean): boolean {
+  #acceptsClock(peer: PeerId, clockMs: number, { record }: MessageOf<'hello'>, isOfMesh: boolean): boolean {
     const { meshClock } = this.#deps
     if (meshClock.hear(clockMs, isOfMesh) || this.#clockVote.follow(peer, clockMs, record.instanceId)) return true
     return this.#close(peer, 'its clock is more than a minute ahead of that of this member')
   }
 
-  #greeted(peer: PeerId, link: Link): void {
+  #markUp(peer: PeerId, link: Link): void {
     const hello = link.hello as MessageOf<'hello'>
     link.isUp = true
-    link.disarm()
+    link.cancelHelloTimeout()
     this.#clockVote.linkUp(peer)
     const { region } = hello
-    if (this.#isNear(region)) return this.up.emit({ peer, hello, relay: link.relay })
+    if (this.#isSameRegion(region)) return this.up.emit({ peer, hello, relay: link.relay })
     link.region = region
     this.contactUp.emit({ peer, region })
   }
 
-  /** A member without a region belongs to every one. So a deploy can add the option, and `npx cachemesh` needs none. */
-  #isNear(region: string): boolean {
+  /**
+   * A member without a region matches every region, so that a deploy can add the option, and `npx cachemesh` needs
+   * none.
+   */
+  #isSameRegion(region: string): boolean {
     const own = this.#deps.hello().region
     return region === own || region === '' || own === ''
   }
 
-  /** The reason to refuse the link. It ends up in logs, so text of the peer is quoted and cannot forge a line. */
-  #objection(peer: PeerId, hello: Message | undefined): string | undefined {
+  /** The reason to refuse the link, if any. It is logged, so text from the peer is quoted to prevent log injection. */
+  #refusalReason(peer: PeerId, hello: Message | undefined): string | undefined {
     const own = this.#deps.hello()
     if (hello?.type !== 'hello') return `it began with ${hello?.type ?? 'nothing'} instead of hello`
     if (hello.mesh !== own.mesh)
@@ -347,17 +367,17 @@ export class Links implements LinkEvents {
       return `it speaks wire versions up to ${hello.record.speaks}, this member from ${WIRE_VERSION_MIN} on`
     if (hello.record.id !== peer)
       return `it calls itself ${JSON.stringify(hello.record.id)}, which is not the id it proved`
-    return this.#objectionToRegion(hello)
+    return this.#regionRefusalReason(hello)
   }
 
-  #objectionToRegion({ region, record }: MessageOf<'hello'>): string | undefined {
+  #regionRefusalReason({ region, record }: MessageOf<'hello'>): string | undefined {
     const { otherRegions = [] } = this.#deps
     if (otherRegions.length === 0) return undefined
     // A client like `npx cachemesh` has no address, so it has dialled this region on purpose.
     if (region === '' && record.addresses.length > 0)
       return 'it has no region. Give all members the option region first, and regions in a later deploy'
-    // Such a region hears of no delete, and would send its old copies.
-    if (!this.#isNear(region) && !otherRegions.includes(region))
+    // A region that is not listed is never sent any deletes, and would send back its outdated copies.
+    if (!this.#isSameRegion(region) && !otherRegions.includes(region))
       return `it is in the region ${JSON.stringify(region)}, but the option regions names only ${otherRegions.join(', ')}. Add it there, or end its processes`
     return undefined
   }
@@ -378,10 +398,10 @@ export class Links implements LinkEvents {
 
   /** Returns true if the message no longer needs its frame, or has retained it. */
   #dispatch(peer: PeerId, call: number, message: Message): boolean {
-    // A member of another region must not change who is here, or who has which partition.
+    // A member of another region must not be able to change the membership or the placement of this one.
     if (this.regionOf(peer) !== undefined && !REGION_MESSAGES.has(message.type)) return true
     const { server, client } = this.#deps
-    // The reader of a large value releases it (`decodeAnswer`).
+    // A large value is retained here, and released by its reader (`decodeAnswer`).
     const isRetained = message.type === 'hit' && isLarge(message.bytes)
     if (isRetained) retain(message.bytes)
     const listener = this.#listeners.get(message.type)
@@ -395,7 +415,10 @@ export class Links implements LinkEvents {
   }
 }
 
-/** Whether the store has a copy of all values of this request. Features may keep the bytes of their changes. */
+/**
+ * True if the store has copied all values of this request, so that its frame can be released. Only plain writes and
+ * replication qualify, because features may keep the bytes of their changes.
+ */
 function isStored(request: Message, reply: Reply | undefined): boolean {
   if (request.type !== 'change') return reply?.type === 'followed'
   return (
@@ -405,19 +428,20 @@ function isStored(request: Message, reply: Reply | undefined): boolean {
 }
 
 /**
- * Received messages that wait to be handled. One turn of the event loop handles a slice of them and no more.
+ * `Inbox` queues received messages, and dispatches at most one slice of them per turn of the event loop.
  *
- * Replies leave at the end of a turn. If one turn answered 256 requests, the first reply would wait until the last was
- * written. The peer asked for all of them at once, and would be idle until then. With slices both sides work at the
- * same time. That makes 256 concurrent reads a fifth faster. And a peer that asks for much delays others by one slice
- * at most.
+ * Replies are flushed at the end of a turn. If one turn served 256 requests, the first reply would wait for the last,
+ * and the peer would be idle until then. With slices, both sides work in parallel, which makes 256 concurrent reads a
+ * fifth faster. Slices also keep each turn short when a peer sends many requests.
  *
- * Messages keep their order. When a link closes, `finish` handles all that is left. If too many messages wait, all of
- * them are handled at once. Then reading from the sockets slows down with the work, and that holds a flood back.
+ * Messages are dispatched in order. When a link closes, `finish` drains the queue. The same happens beyond
+ * `WAITING_MAX` messages: the work then delays reading from the sockets, which applies backpressure to a flood.
  */
 
 const SLICE_MESSAGES = 64
-/** The count of a turn is reset only from this number on. A callback after each turn would slow down single calls. */
+/**
+ * The per-turn count is reset only once it reaches this number. A callback after every turn would slow single calls.
+ */
 const COUNTED_MESSAGES_MIN = SLICE_MESSAGES / 4
 const WAITING_MAX = 1_024
 
@@ -430,14 +454,14 @@ interface WaitingFrame {
   readonly peer: PeerId
   readonly messages: readonly FramedMessage[]
   readonly bytes: Uint8Array
-  /** The messages that wait, or whose bytes may still be in use. */
-  unspent: number
+  /** The number of messages that are queued or whose bytes may still be in use. At 0, the frame is released. */
+  messagesInUse: number
 }
 
 export class Inbox {
   readonly #deps: InboxDeps
   #frames: WaitingFrame[] = []
-  /** Messages of the first frame that are handled already. */
+  /** The number of messages of the first frame that have been dispatched. */
   #handledOfFirst = 0
   #waitingMessages = 0
   #handledInTurn = 0
@@ -449,7 +473,7 @@ export class Inbox {
 
   add(peer: PeerId, messages: readonly FramedMessage[], bytes: Uint8Array): void {
     if (messages.length === 0) return release(bytes)
-    this.#frames.push({ peer, messages, bytes, unspent: messages.length })
+    this.#frames.push({ peer, messages, bytes, messagesInUse: messages.length })
     this.#waitingMessages += messages.length
     if (this.#waitingMessages > WAITING_MAX) this.finish()
     else this.#handle(SLICE_MESSAGES - this.#handledInTurn)
@@ -468,15 +492,19 @@ export class Inbox {
   #handleNext(): void {
     const frame = this.#frames[0] as WaitingFrame
     const { peer, messages } = frame
-    const { call, message } = messages[this.#handledOfFirst++] as FramedMessage
-    // All counts change first, because the handler may add messages, or close a link, which calls `finish`.
+    const { call, message } = messages[this.#handledOfFirst] as FramedMessage
+    // Update all counts first, because the handler may re-enter: it may add messages, or close a link, which calls
+    // `finish`.
+    this.#handledOfFirst++
     this.#waitingMessages--
     this.#handledInTurn++
     if (this.#handledOfFirst === messages.length) {
       this.#frames.shift()
       this.#handledOfFirst = 0
     }
-    if (this.#deliver(peer, call, message) && --frame.unspent === 0) release(frame.bytes)
+    if (!this.#deliver(peer, call, message)) return
+    frame.messagesInUse--
+    if (frame.messagesInUse === 0) release(frame.bytes)
   }
 
   #deliver(peer: PeerId, call: number, message: Message): boolean {
@@ -484,8 +512,8 @@ export class Inbox {
       return this.#deps.onMessage(peer, call, message)
     } catch (err) {
       // No caller here could catch the error. It must neither crash the process nor stop the next message.
-      const complaint = { err, peer, type: message.type }
-      this.#deps.throttledLog.error(complaint, 'a message of another member failed inside cachemesh')
+      const details = { err, peer, type: message.type }
+      this.#deps.throttledLog.error(details, 'a message of another member failed inside cachemesh')
       return false
     }
   }

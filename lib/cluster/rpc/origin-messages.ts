@@ -1,14 +1,14 @@
 /**
- * Messages about the origin: permits to call it, and writes on their way to it. They are a part of the
- * table in `messages.ts`.
+ * Layouts of the messages that coordinate access to the origin: permits to call it, and pending writes to it. They are
+ * part of the table in `messages.ts`.
  */
 import { count, listOf, name, namespaceText, oneOf, peerText, real } from './fields.ts'
 
-/** Lost members that a newcomer hears of. */
+/** Maximum number of members in a `lost` message. */
 export const LOST_MAX = 1_024
 
 export const ORIGIN_LAYOUTS = {
-  /** Asks the coordinator of a cache for the permit to call the origin once (loads.md F9). */
+  /** Requests a permit to call the origin once, from the coordinator of the cache (loads.md F9). */
   askPermit: {
     namespace: namespaceText,
     /** Options of the cache, because the coordinator may not have declared it. */
@@ -18,16 +18,25 @@ export const ORIGIN_LAYOUTS = {
     /** The permit expires after this time. */
     lifeMs: real
   },
-  /** 0 is no permit. The circuit breaker is open for `retryAfterMs`. If that is 0, the question has waited too long. */
+  /**
+   * A `permit` of 0 is a refusal: the circuit breaker is open for `retryAfterMs`, or, if that is 0, the request has
+   * waited too long.
+   */
   permit: { permit: count, retryAfterMs: real },
-  /** The call has completed, and its permit is free again. */
+  /** Returns a permit after the call to the origin has completed. */
   permitOver: { namespace: namespaceText, permit: count, outcome: oneOf('ok', 'failed', 'aborted') },
-  /** Tells a newcomer which members were lost, and may go on behind a split (loads.md F10). */
+  /** Notifies a newcomer of lost members, which may still be running on the other side of a split (loads.md F10). */
   lost: { members: listOf(peerText, LOST_MAX, 'lost members') },
-  /** The sender was primary of the key, and has queued this version or issued its token. 0: not any more (loads.md F11). */
+  /**
+   * The sender, a previous primary of the key, has queued this version or issued a token for it. A `stamp` of 0 means
+   * that the write is no longer pending (loads.md F11).
+   */
   originWritePending: { ...name, kind: oneOf('queued', 'shared', 'exclusive'), stamp: real },
-  /** A call waits for the queued write of the receiver. If `laterStamp` is not 0, a later queued write does so. */
+  /**
+   * A call is waiting for the receiver's queued write. If `laterStamp` is not 0, a later queued write is waiting for
+   * it.
+   */
   originWriteAwaited: { ...name, laterStamp: real },
-  /** Tells the issuer of a fencing token that its write has completed, perhaps at another primary. */
+  /** Notifies the issuer of a fencing token that its write has completed, possibly at another primary. */
   tokenOver: { ...name, fencingToken: real }
 } as const

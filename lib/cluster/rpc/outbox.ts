@@ -1,16 +1,16 @@
 /**
- * Messages on their way out, by peer and lane. All messages of one turn share a frame, because each frame costs an
- * encryption and a system call.
+ * Queues outgoing messages by peer and lane, and batches them into frames. The messages of one turn share a frame,
+ * because each frame costs an encryption and a system call.
  *
  *   post ─▶ open frame ─(full, or end of turn)─▶ transport.send ─▶ taken: its messages are sent
  *                                                      │
  *                                                      └─ budget full: waits here for onDrain, up to QUEUED_BYTES_MAX
  *
- * A frame of the data lane is full at `FULL_BYTES`, and leaves within the `post` that fills it. A frame of the bulk
- * lane always waits for the end of the turn.
+ * A frame in the data lane is full at `FULL_BYTES`, and is sent by the `post` that fills it. A frame in the bulk lane
+ * always waits for the end of the turn.
  *
- * `post` returns a `Departure`, which tells whether the message has left. Until then, later callers of the same read
- * may join it (requests.md Q5). If a call fails before that, the peer cannot have seen it.
+ * `post` returns a `Departure`, which shows whether the message has been passed to the transport. Until then, later
+ * callers of the same read may join it (requests.md Q5), and a call that fails cannot have reached the peer.
  */
 
 import { BlockPool, release } from '../../base/memory.ts'
@@ -21,31 +21,37 @@ import { FrameBuilder, roughBytes, WIRE_VERSION_MIN } from './frame.ts'
 import type { Message } from './messages.ts'
 import type { Runtime } from './runtime.ts'
 
-/** Messages share a frame up to this size. So a data frame fits into one encrypted message of the transport. */
+/** Messages share a frame up to this size, so that a data frame fits into one encrypted message of the transport. */
 const SHARED_FRAME_BYTES_MAX = 60 * 1024
 /**
- * A data frame of this size leaves at once. The peer works on it while this member writes the next one. That makes 64
- * concurrent reads of 1 KB a sixth faster. With its headers the frame is one TLS record.
+ * A data frame of this size is sent immediately, so that the peer can process it while this member writes the next.
+ * That makes 64 concurrent reads of 1 KB a sixth faster. With its headers, the frame fits into one TLS record.
  */
 const FULL_BYTES = 14 * 1024
 /** Larger messages take the bulk lane. */
 export const BULK_FROM_BYTES = 56 * 1024
-/** Bytes that may wait for one peer in one lane. Beyond that, new messages are refused. */
+/** Maximum bytes queued for one peer in one lane. Beyond that, new messages are refused. */
 const QUEUED_BYTES_MAX = 32 * 1024 * 1024
-/** Bytes that may wait for all peers together. Without this limit many slow readers could take 32 MiB each. */
+/** Maximum bytes queued for all peers together. Without it, many slow peers could take 32 MiB each. */
 const QUEUED_BYTES_TOTAL_MAX = 128 * 1024 * 1024
-/** With so many bytes of answers to changes on their way to a peer, the next large one should wait. */
+/** Once this many bytes of replies to changes are pending for a peer, heavy commands wait (requests.md Q10). */
 const ANSWERS_BYTES_MAX = 4 * 1024 * 1024
-/** Beyond both limits, there is this much space for these answers. A read is repeated, but a change was made. */
+/**
+ * Replies to changes may exceed both queue limits by this much. A read can be repeated, but a change has already been
+ * applied.
+ */
 const ANSWERS_RESERVE_BYTES = ANSWERS_BYTES_MAX + FRAME_BYTES_MAX
-/** Beyond that, there is space for refusals. Without a reply, a transfer would wait for minutes. */
+/** Refusals may exceed the limits by a further 1 MiB, because a transfer without a reply would wait for minutes. */
 const REFUSALS_RESERVE_BYTES = ANSWERS_RESERVE_BYTES + 1024 * 1024
-/** For the header of a frame and its first message. */
+/** Space for the header of a frame and that of its first message. */
 const HEADER_RESERVE_BYTES = 64
 /** Most frames fit into memory of this size. */
 const FRAME_MEMORY_BYTES = 64 * 1024
-/** A question to each of 300 members would take 19 MB. So only the first frames of a turn begin with that much memory. */
-const ROOMY_FRAMES_MAX = 8
+/**
+ * Only the frames for this many peers per turn start with `FRAME_MEMORY_BYTES`. Otherwise one request to each of 300
+ * members would take 19 MB.
+ */
+const FULL_SIZE_FRAMES_MAX = 8
 
 export interface OutboxDeps extends Pick<Runtime, 'clock' | 'stats'> {
   readonly transport: Transport
@@ -56,13 +62,13 @@ export interface OutboxDeps extends Pick<Runtime, 'clock' | 'stats'> {
 export class Outbox {
   /** The hash of this member's view. Each frame carries it, and a difference starts a view sync (membership.md M3). */
   viewHash = 0
-  /** The bytes of answers that are posted when the backups have their changes. */
+  /** The bytes of replies that are held back until the backups have acknowledged their changes. */
   heldAnswerBytes = 0
   readonly #deps: OutboxDeps
   readonly #lanes = new Map<PeerId, PeerLanes>()
-  /** Each member has its own. Simulated members write at the same moment, and would use up a common one. */
+  /** One pool per member. Simulated members all write at the same moment, and would exhaust a shared one. */
   readonly #memory = new BlockPool()
-  /** Peers with messages of this turn. */
+  /** The peers to flush at the end of this turn. */
   #peersToFlush: PeerLanes[] = []
   #queuedBytes = 0
 
@@ -70,30 +76,30 @@ export class Outbox {
     this.#deps = deps
   }
 
-  /** A link is up. The data lane begins with the greeting, in a wire version that the peer can read. */
-  open(peer: PeerId, greeting: Message): void {
+  /** Opens the lanes of a new link, and queues the first hello in the oldest wire version (membership.md M10). */
+  open(peer: PeerId, hello: Message): void {
     const lanes = { peer, data: new LaneQueue(), bulk: new LaneQueue(), willFlush: false }
     this.#lanes.set(peer, lanes)
-    this.#greet(lanes, 'data', greeting)
+    this.#postHello(lanes, 'data', hello)
   }
 
-  /** This member accepts the peer. The bulk lane says so, before it carries anything else. */
-  accept(peer: PeerId, greeting: Message, version: number): void {
+  /** Switches to the negotiated wire version, and queues the second hello as the first message of the bulk lane. */
+  accept(peer: PeerId, hello: Message, version: number): void {
     const lanes = this.#lanes.get(peer)
     if (lanes === undefined) return
     for (const lane of [lanes.data, lanes.bulk]) lane.version = version
-    this.#greet(lanes, 'bulk', greeting)
+    this.#postHello(lanes, 'bulk', hello)
   }
 
-  #greet(lanes: PeerLanes, lane: Lane, greeting: Message): void {
+  #postHello(lanes: PeerLanes, lane: Lane, hello: Message): void {
     const { builder } = this.#openFrame(lanes[lane], 0)
     const before = builder.bytes
-    builder.add(0, greeting)
+    builder.add(0, hello)
     this.#countQueued(lanes[lane], builder.bytes - before)
     this.#flushLater(lanes)
   }
 
-  /** The link is lost, and all that waits for it with it. */
+  /** Discards everything that is queued for a lost link. */
   close(peer: PeerId): void {
     const lanes = this.#lanes.get(peer)
     if (lanes !== undefined) this.#queuedBytes -= lanes.data.queuedBytes + lanes.bulk.queuedBytes
@@ -104,7 +110,7 @@ export class Outbox {
     return this.#lanes.has(peer)
   }
 
-  /** Returns undefined if the message was refused, because there is no link, it is too large, or too much waits. */
+  /** Queues a message. Returns undefined if there is no link, the message is too large, or the queue is full. */
   post(peer: PeerId, call: number, message: Message): Departure | undefined {
     const lanes = this.#lanes.get(peer)
     if (lanes === undefined) return undefined
@@ -116,7 +122,7 @@ export class Outbox {
       return undefined
     const frame = this.#openFrame(queue, size)
     const before = frame.builder.bytes
-    // `size` is only an estimate.
+    // `size` is only an estimate, so the message may still turn out to be too large.
     const isAdded = frame.builder.add(call, message)
     this.#countQueued(queue, frame.builder.bytes - before)
     if (message.type === 'changed') {
@@ -126,10 +132,10 @@ export class Outbox {
     if (queue === lanes.bulk && isOnlyValue(message)) frame.readCall = call
     if (frame.builder.bytes < FULL_BYTES || queue === lanes.bulk) this.#flushLater(lanes)
     else this.#flush(peer, 'data', queue)
-    return isAdded ? frame.departure : this.#refuseOutgrown(message)
+    return isAdded ? frame.departure : this.#refuseOversized(message)
   }
 
-  /** A reader has given up. If its value is large and still waits, it would only make the next ones late too. */
+  /** Drops the large value that is still queued for a cancelled read, because it would only delay later replies. */
   dropValue(peer: PeerId, call: number): void {
     const queue = this.#lanes.get(peer)?.bulk
     const frame = queue?.frames.find(({ readCall }) => readCall === call)
@@ -138,7 +144,7 @@ export class Outbox {
     this.#countQueued(queue, -frame.builder.bytes)
   }
 
-  #refuseOutgrown({ type }: Message): undefined {
+  #refuseOversized({ type }: Message): undefined {
     const err = new Error(`a message of the type ${type} has more than ${FRAME_BYTES_MAX} bytes`)
     this.#deps.throttledLog?.error(
       { err, type },
@@ -146,14 +152,14 @@ export class Outbox {
     )
   }
 
-  /** True if an answer of any size would fit. Other messages cannot take that space. */
+  /** True if a reply to a change would fit, whatever its size. Other messages cannot use that reserve. */
   hasCapacityForAnswer(peer: PeerId): boolean {
     const lanes = this.#lanes.get(peer)
     const bytes = this.heldAnswerBytes + (lanes === undefined ? 0 : lanes.data.answerBytes + lanes.bulk.answerBytes)
     return bytes < ANSWERS_BYTES_MAX && this.#queuedBytes <= QUEUED_BYTES_TOTAL_MAX
   }
 
-  /** Sends a frame without messages, as a sign of life. It is not needed if another frame waits already. */
+  /** Sends an empty frame as a heartbeat, unless another data frame is queued already. */
   beat(peer: PeerId): void {
     const lanes = this.#lanes.get(peer)
     if (lanes === undefined || lanes.data.frames.length > 0) return
@@ -161,7 +167,7 @@ export class Outbox {
     this.#flushLater(lanes)
   }
 
-  /** The transport has space again in this lane. */
+  /** Resumes sending when the transport has capacity in this lane again. */
   drained(peer: PeerId, lane: Lane): void {
     const lanes = this.#lanes.get(peer)
     if (lanes === undefined) return
@@ -172,10 +178,11 @@ export class Outbox {
   #flushLater(lanes: PeerLanes): void {
     if (lanes.willFlush) return
     lanes.willFlush = true
-    if (this.#peersToFlush.push(lanes) === 1) this.#deps.clock.defer(() => this.flushAll())
+    this.#peersToFlush.push(lanes)
+    if (this.#peersToFlush.length === 1) this.#deps.clock.defer(() => this.flushAll())
   }
 
-  /** Gives the waiting frames to the transport, as the end of each turn does. */
+  /** Passes the queued frames to the transport. It also runs at the end of each turn with new messages. */
   flushAll(): void {
     const peers = this.#peersToFlush
     this.#peersToFlush = []
@@ -203,12 +210,15 @@ export class Outbox {
       this.#countQueued(queue, -bytes.length)
       this.#deps.stats.framesSentTotal++
       frame.departure.sent = true
-      // The transport has copied the frame (guarantee 4).
+      // The transport has copied the frame (guarantee 4 in `base/ports/transport.ts`).
       release(bytes)
     }
   }
 
-  /** The last frame of the lane if `size` more bytes fit, and otherwise a new one. A large message shares none. */
+  /**
+   * Returns the last frame of the lane if `size` more bytes fit, or else a new one. A large message always gets a new
+   * one.
+   */
   #openFrame(queue: LaneQueue, size: number): OutgoingFrame {
     const last = size > BULK_FROM_BYTES ? undefined : queue.frames.at(-1)
     // The first frame of a blocked lane was offered to the transport and not taken, so it may still grow.
@@ -227,7 +237,7 @@ export class Outbox {
 
   #memoryFor(messageBytes: number): Uint8Array {
     const bytes = messageBytes + HEADER_RESERVE_BYTES
-    const bytesMin = this.#peersToFlush.length < ROOMY_FRAMES_MAX ? FRAME_MEMORY_BYTES : 0
+    const bytesMin = this.#peersToFlush.length < FULL_SIZE_FRAMES_MAX ? FRAME_MEMORY_BYTES : 0
     return this.#memory.take(Math.max(bytesMin, Math.min(bytes, FRAME_BYTES_MAX)))
   }
 
@@ -237,7 +247,7 @@ export class Outbox {
   }
 }
 
-/** A lease must arrive, so that the reader gives it back. */
+/** True for a reply that is safe to drop. One that grants a load lease must arrive, so that the reader releases it. */
 function isOnlyValue(message: Message): boolean {
   return message.type === 'loaded' || (message.type === 'hit' && message.details?.lease === undefined)
 }
@@ -247,7 +257,7 @@ function reservedBytesFor({ type }: Message): number {
   return type === 'changed' || type === 'waiting' ? ANSWERS_RESERVE_BYTES : 0
 }
 
-/** The frame of a posted message. */
+/** The send status of a posted message, shared by all messages of its frame. */
 export interface Departure {
   /** False while no peer can have seen the message. */
   readonly sent: boolean
@@ -255,10 +265,10 @@ export interface Departure {
 
 interface OutgoingFrame {
   readonly builder: FrameBuilder
-  /** A call may refer to this for as long as a load takes. So it must not hold the memory of the frame. */
+  /** A separate object, because a call may hold it for as long as a load takes, and must not pin the frame's memory. */
   readonly departure: { sent: boolean }
   answerBytes: number
-  /** The call of a read, if the frame has nothing but its value. */
+  /** The call id of a read, if the frame contains only its value. See `dropValue`. */
   readCall: number | undefined
 }
 
@@ -268,7 +278,7 @@ class LaneQueue {
   version = WIRE_VERSION_MIN
   queuedBytes = 0
   answerBytes = 0
-  /** The transport took no more, until `drained`. */
+  /** The transport has refused a frame. Nothing more is sent until `drained`. */
   isBlocked = false
 }
 
@@ -276,6 +286,6 @@ interface PeerLanes {
   readonly peer: PeerId
   readonly data: LaneQueue
   readonly bulk: LaneQueue
-  /** Its frames leave at the end of this turn. */
+  /** A flush is scheduled for the end of this turn. */
   willFlush: boolean
 }

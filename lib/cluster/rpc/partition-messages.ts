@@ -1,6 +1,6 @@
 /**
- * Messages about partitions: who is primary, what each member has, and the changes for followers. They are a part of the
- * table in `messages.ts`.
+ * Layouts of the replication messages: starting an epoch, exchanging and fetching logs, and streaming changes to
+ * followers. They are part of the table in `messages.ts`.
  */
 import { TAGS_BYTES_MAX } from '../../base/codec/tags.ts'
 import type { RangeTombstone } from '../../store/range-tombstones.ts'
@@ -31,17 +31,19 @@ import {
   writeId
 } from './fields.ts'
 
-/** Records in one batch or page. The sender ends it earlier if they have many bytes. */
+/** Maximum number of records in one batch or page. The sender ends it earlier if the records are large. */
 const RECORDS_MAX = 4_096
-/** The writes in the deduplication table of a member, with those that it has as a backup. All may belong to one record. */
+/**
+ * Capacity of a member's deduplication table, including the writes it holds as a backup. All may belong to one record.
+ */
 export const WRITES_MAX = 131_072
-/** The records of one partition. So many digests have 8 MB. */
+/** Maximum number of record digests for one partition, which take 8 MB. */
 export const DIGESTS_MAX = 2 ** 20
-/** Partitions in one message. */
+/** Maximum number of partitions in one message. */
 const PARTITIONS_MAX = 4_096
-/** Callers that a member remembers: two for each process. */
+/** Maximum number of callers that a member tracks: two for each process. */
 const WRITERS_MAX = 8_192
-/** Range and tag tombstones in one message. A member keeps about half as many (deletes.md T5). */
+/** Maximum number of range and tag tombstones in one message. A member keeps about half as many (deletes.md T5). */
 const TOMBSTONES_MAX = 65_536
 
 /** The `Lifetime` of `store/lifetime.ts`. All times are of the mesh clock. */
@@ -55,7 +57,7 @@ const lifetime = optional(
   })
 )
 
-/** A record as it lies in the store. Its partition is not sent, and the receiver fills it in. */
+/** A record as it is stored. Its partition is not sent; the receiver fills it in. */
 const record: Field<StoredRecord> = object(
   {
     ...name,
@@ -72,18 +74,21 @@ const record: Field<StoredRecord> = object(
   { partition: 0 }
 )
 
-/** A write and the reply to its caller. So the next primary does not make the write again (requests.md Q1). */
+/** A write id with its reply, which lets the next primary deduplicate a retry (requests.md Q1). */
 const loggedWrite = object({ id: writeId, reply: anyOf(MADE_LAYOUTS) })
 
-/** The last change of a key, and the writes in it that may still be sent again. */
+/** A log entry: the last change of a key, with those of its writes that may still be retried. */
 export const entry = object({ position: real, record, writes: listOf(loggedWrite, WRITES_MAX, 'writes') })
 const entries = listOf(entry, RECORDS_MAX, 'entries')
-/** The follower has the first bytes of the record already, in this version (`replication/grown-records.ts`). */
+/**
+ * For a delta: the follower already has the first `bytes` of the value, in version `stamp`
+ * (`replication/grown-records.ts`).
+ */
 const base = optional(object({ stamp: real, bytes: count }))
 const grownEntry = object({ position: real, record, writes: listOf(loggedWrite, WRITES_MAX, 'writes'), base })
-/** Writes below these numbers are closed, so they must not be made again. */
+/** For each caller, the writes below `openFrom` are closed, and must not be applied again. */
 const writers = listOf(object({ instanceId: real, openFrom: real, untilMs: real }), WRITERS_MAX, 'writers')
-/** A digest stands for the name of a record (`replication/log.ts`). */
+/** A digest is a hash of the name of a record (`replication/log.ts`). */
 const digests = optional(listOf(real, DIGESTS_MAX, 'digests'))
 /** The epochs of a log (`replication/state/history.ts`). */
 const history = listOf(
@@ -111,16 +116,16 @@ export const logState = {
 } as const
 const state = object({ partition: count, ...logState })
 
-/** The members that held the records of a partition with so many `backups`. All were lost, the last one at `atMs`. */
+/** The replicas of a partition's records with this number of `backups`. All of them were lost, the last at `atMs`. */
 const lostHolders = { partition: count, backups, holders: listOf(peerText, BACKUPS_MAX + 1, 'holders'), atMs: real }
 export type LostHolders = Fields<typeof lostHolders>
 
-/** A member stalled until `wokeMs`. If it was the sender, `lost` has the members that it has lost since. */
+/** A stall that ended at `wokeMs`. If the sender itself stalled, `lost` lists the members that it has lost since. */
 const stall = { wokeMs: real, lost: listOf(peerText, MEMBERS_MAX, 'lost') }
 export type Stall = Fields<typeof stall>
 
 /**
- * A range or tag tombstone, made at `atMs`. It kills older records of a cache:
+ * A range or tag tombstone, created at `atMs`. It deletes older records of a cache:
  * - `prefix`: those whose key begins with `text`
  * - `tag`: those with the tag `text`
  * - `tagged`: those with any tag
@@ -138,9 +143,9 @@ export const tombstone: Field<RangeTombstone> = object({
 
 export const REPLICA_LAYOUTS = {
   /**
-   * Asks a backup for a value, because the primary is slow or cannot be reached. `seenStamp`: the highest version that
-   * the reader has seen in the partition. A backup that is not as new gives no value (requests.md Q6). `mayLoad`: the
-   * backup may call the origin.
+   * Reads from a backup, because the primary is slow or unreachable. `seenStamp` is the highest version that the reader
+   * has seen in the partition; a backup that is behind it returns no value (requests.md Q6). `mayLoad`: the backup may
+   * call the origin.
    */
   readBackup: {
     ...name,
@@ -150,8 +155,8 @@ export const REPLICA_LAYOUTS = {
     mayLoad: flag
   },
   /**
-   * The sender begins an epoch as the primary of these partitions, and asks for the state of their logs. The receiver
-   * serves no lower epoch from then on. Both members must agree that the sender is the primary (replication.md P1).
+   * The sender starts an epoch as the primary of these partitions, and requests the state of their logs. From then on,
+   * the receiver rejects lower epochs. Both members must agree that the sender is the primary (replication.md P1).
    */
   ask: {
     viewHash: real,
@@ -163,26 +168,26 @@ export const REPLICA_LAYOUTS = {
     tombstones: listOf(tombstone, TOMBSTONES_MAX, 'tombstones')
   },
   states: {
-    /** The logs with records. All others are empty. */
+    /** Only the logs that have records. All others are empty. */
     states: listOf(state, PARTITIONS_MAX, 'states'),
-    /** Partitions for which the sender has heard of a higher epoch. */
+    /** The partitions for which the sender has seen a higher epoch. */
     refused: listOf(count, PARTITIONS_MAX, 'refused'),
-    /** Both are empty unless the question has `isNew`. */
+    /** `lost` and `stall` are empty unless the request has `isNew`. */
     lost: listOf(object(lostHolders), BACKUPS_MAX * PARTITIONS_MAX, 'lost'),
     stall: optional(object(stall)),
-    /** The highest stamp of an epoch that the sender has heard of. A new epoch must be higher. */
+    /** The highest epoch stamp that the sender has seen. A new epoch must be higher. */
     lastEpoch: real,
     writers,
     tombstones: listOf(tombstone, TOMBSTONES_MAX, 'tombstones')
   },
   /**
-   * Asks for the entries of a log that lie behind `after`, and for older ones with fewer backups than `below`. The page
-   * begins behind `from`, and ends at about `bytesMax`.
+   * Requests the log entries after position `after`, and older ones with fewer backups than `below`. The page starts
+   * after position `from`, and ends at about `bytesMax`.
    */
   fetch: { stamp: real, partition: count, after: real, below: backups, from: real, bytesMax: count },
   /**
-   * With the last page come the digests of all records, if some were dropped behind `after`. `writers` comes with it too,
-   * because a write may have been closed since `states`. Then it is no longer in the entries.
+   * The last page carries the digests of all records, if any were dropped after position `after`. It also carries
+   * `writers`, because a write that was closed since `states` no longer appears in the entries.
    */
   fetched: { entries, isComplete: flag, purged, digests, writers },
   /** Changes from a primary to a follower (`Part` in `replication/state/entries.ts`). */
@@ -206,26 +211,26 @@ export const REPLICA_LAYOUTS = {
     ),
     tombstones: listOf(tombstone, TOMBSTONES_MAX, 'tombstones')
   },
-  /** An answer for each part. */
+  /** Acknowledges a `follow`, with a receipt for each part. */
   followed: {
     receipts: listOf(oneOf('held', 'refused', 'behind', 'full'), PARTITIONS_MAX, 'receipts'),
-    /** If the follower is nearly full of copies: its memory limit (replication.md P7). Otherwise 0. */
+    /** The follower's memory limit, if backups have nearly filled it (replication.md P7). Otherwise 0. */
     memoryIfFull: real,
     lastEpoch: real,
     tombstones: listOf(tombstone, TOMBSTONES_MAX, 'tombstones')
   },
-  /** The sender has records of these partitions and no rank. Their primary may lack them. */
+  /** The sender holds records of these partitions without being a replica. Their primary may lack them. */
   surplus: { partitions: listOf(count, PARTITIONS_MAX, 'partitions') },
   /**
-   * The sender will have this weight. The receiver copies its records to the replicas of the placement table that comes
-   * next, and tells whether all copies are there.
+   * Announces the sender's next weight. The receiver copies its records to their replicas in the next placement table,
+   * and replies whether all copies are in place.
    */
   prepare: { weight },
   prepared: { isReady: flag },
-  /** Asks whether so many backups have all changes until now. The answer comes when they have, or at `untilMs`. */
+  /** Waits until `backupAcks` backups have all changes so far. The reply comes when they do, or at `untilMs`. */
   waitForBackups: { backupAcks: count, untilMs: real },
   backupsConfirmed: { acked: count, wanted: count },
-  /** The sender has given its copies of these partitions up, and has capacity for them now. */
+  /** The sender had dropped its copies of these partitions, and now has capacity for them again. */
   capacityFreed: { partitions: listOf(count, PARTITIONS_MAX, 'partitions') }
 } as const
 

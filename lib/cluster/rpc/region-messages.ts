@@ -1,8 +1,8 @@
 /**
- * Messages between regions. They are a part of the table in `messages.ts`.
+ * Layouts of the messages for replication between regions. They are part of the table in `messages.ts`.
  *
- * Two regions are never deployed at the same time. So these layouts stay, and later releases only add fields at the end
- * (`frame.ts`).
+ * Two regions are never deployed at the same moment, so these layouts must stay compatible: later releases may only
+ * append fields (`frame.ts`).
  */
 import { TAGS_BYTES_MAX } from '../../base/codec/tags.ts'
 import {
@@ -30,26 +30,31 @@ export const CHANGES_MAX = 65_536
 const value = { bytes: valueBytes, ttlMs: real, tags: bytes(TAGS_BYTES_MAX, 'tags') }
 const copy = {
   bytes: value.bytes,
-  /** By the mesh clock. A TTL would grow on each way, while two regions change the key in turn. */
+  /** An absolute time of the mesh clock. A TTL would grow with each hop while two regions change the key in turn. */
   freshUntilMs: real,
   tags: value.tags,
-  /** A region that starts may not have declared the cache yet. */
+  /** Included because a region that is starting may not have declared the cache yet. */
   backups
 }
 
-/** Since when another region serves without a break, as far as the sender knows. 0 if it does not know. */
+/** Since when another region has been serving without interruption, as last seen by the sender. 0 if unknown. */
 const start = { region: regionName, sinceMs: real }
 
-/** The application has changed this key in the region of the sender. If the regions keep copies, its value comes along. */
+/** A key that the application changed in the sender's region. The value is included if the regions keep copies. */
 const change = object({ ...name, stamp: real, value: optional(object(copy)) })
 
-/** Caches of which the sender has forgotten changes, or `ALL_CACHES`. Their values in the partition may be old. */
+/**
+ * Caches of which the sender no longer has all changes, or `ALL_CACHES`. Their values in the partition may be outdated.
+ */
 const forgotten = listOf(namespaceText, CHANGES_MAX, 'caches')
-/** With forgotten caches: the copied records that the sender has in the partition. Only versions below `stamp` are old. */
+/**
+ * Sent with `forgotten`: the copied records that the sender has in the partition. Only versions below `stamp` are
+ * outdated.
+ */
 const copies = listOf(object({ digest: real, stamp: real }), DIGESTS_MAX, 'records')
 
 export const REGION_LAYOUTS = {
-  /** The receiver passes each part on to the primary in its own region. */
+  /** Replicates changes to another region. The receiver forwards each part to the primary in its own region. */
   regionChanges: {
     /** The region in which the changes were made. */
     region: regionName,
@@ -67,28 +72,29 @@ export const REGION_LAYOUTS = {
     /** The caches of these tombstones that have `regions: 'copy'`. The receiver may not have declared them yet. */
     copied: listOf(namespaceText, CHANGES_MAX, 'caches')
   },
-  /** Whether a primary and its backup have each part. The others must be sent again. */
+  /** For each part, whether a primary and its backup have stored it. The other parts must be resent. */
   regionChanged: { held: listOf(flag, PARTS_MAX, 'parts') },
-  /** Asks another region for a value. `mayLoad`: it may call its origin. */
+  /** Requests a value from another region. `mayLoad`: that region may call its origin. */
   regionRead: { ...name, mayLoad: flag },
-  /** Undefined if there is none. */
+  /** `value` is undefined if the region has none. */
   regionValue: {
     value: optional(object({ ...value, stamp: real, negative: flag }))
   },
   /**
-   * A member has started. Has its region all that the other one can tell? `sinceMs`: the region serves since then, by the
-   * mesh clock. If the receiver did not know that time yet, the region has lost what it was told before.
+   * Sent by a starting member, to check whether its region has received all changes of the other one (regions.md R8).
+   * `sinceMs`: since when its region has been serving, by the mesh clock. If that time is new to the receiver, the
+   * region has restarted, and lost what it was sent before.
    */
   regionStarted: { sinceMs: real },
-  /** `sinceMs`: the same of the region that answers. */
+  /** `isTold`: all changes have been delivered. `sinceMs`: since when the replying region has been serving. */
   regionTold: { isTold: flag, sinceMs: real },
-  /** Goes to the members of the same region: which of these other regions have not heard of all changes so far? */
+  /** Sent within a region, to find out which of these other regions have not received all changes so far. */
   waitForRegions: { viewHash: real, untilMs: real, regions: listOf(object(start), REGIONS_MAX, 'regions') },
-  /** The member names itself if it cannot tell. */
+  /** A member that cannot determine the answer lists itself. */
   regionsConfirmed: { missing: listOf(regionName, REGIONS_MAX, 'regions') },
   /**
-   * Goes to the members of the same region: how much of each log another region has. The next primary goes on from there.
-   * `epoch` and `member` name the epoch of the position.
+   * Sent within a region: the position in each log up to which another region has received the changes, so that the
+   * next primary can resume from there. `epoch` and `member` identify the epoch of the position.
    */
   regionPositions: {
     ...start,
@@ -97,7 +103,7 @@ export const REGION_LAYOUTS = {
       PARTS_MAX,
       'positions'
     ),
-    /** For a new link: the clears that the region has not confirmed. The store may not have them any more. */
+    /** Sent on a new link: the clears that the region has not acknowledged. The store may no longer have them. */
     tombstones: listOf(tombstone, CHANGES_MAX, 'tombstones')
   }
 } as const

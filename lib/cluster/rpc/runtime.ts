@@ -1,4 +1,4 @@
-/** The clocks, metrics and logs of one member, and who it is. */
+/** The identity of a member, and the services that all its modules share: clocks, randomness, metrics and logs. */
 
 import type { CacheEventBus } from '../../base/observe/cache-events.ts'
 import type { ThrottledLog } from '../../base/observe/log.ts'
@@ -12,7 +12,7 @@ import type { MeshClock } from '../../store/version.ts'
 
 export interface Runtime {
   readonly self: PeerId
-  /** The instance id: a random number that tells this process from an earlier one with the same member id. */
+  /** A random number that distinguishes this process from an earlier one with the same member id. */
   readonly instanceId: number
   /** The name of the mesh. */
   readonly mesh: string
@@ -29,7 +29,7 @@ export interface Runtime {
   readonly log: Logger
   readonly throttledLog: ThrottledLog
   readonly cacheEvents: CacheEventBus
-  /** How long another member may take to answer. */
+  /** The timeout of a request to another member. */
   readonly timeoutMs: number
   readonly tombstoneTtlMs: number
 }

@@ -1,13 +1,14 @@
 /**
- * Serves the requests of other members. Each module registers a handler for the requests that it answers. A request gets
- * one final reply at most. Its handler is told when the caller has given up or the link is down.
+ * The server side of RPC: routes each request of another member to the handler that a module has registered for its
+ * type. A request gets at most one final reply. Its handler is cancelled if the caller gives up or the link goes down.
  *
  *   request ─▶ does this member trust its view? ─ no ─▶ wait until it does ──────────┐
  *                 └─ yes ─▶ is the caller dead in this view? ─ yes ─▶ sync both views ─┤
  *                              └─ no ──────────────────────────────────────────────▶ handler
  *
- * After a stall, other members may have taken over the partitions of this one (membership.md M6). A caller that counts as dead
- * comes from the other side of a split (membership.md M5).
+ * A request is held in two cases, because the view of this member may be out of date. After a stall, others may have
+ * taken over its partitions (membership.md M6). And a caller that is dead in this view comes from the other side of a
+ * split (membership.md M5).
  */
 
 import { HighChurnMap } from '../../base/high-churn-map.ts'
@@ -19,12 +20,12 @@ import type { MessageOf, Reply, Request } from './messages.ts'
 import type { Outbox } from './outbox.ts'
 import type { Runtime } from './runtime.ts'
 
-/** Open requests of one peer. Beyond that, new ones are refused. */
+/** Maximum number of open requests per peer. Beyond that, new ones are refused. */
 const REQUESTS_PER_PEER_MAX = 16_384
 
 export type Respond = (reply: Reply) => void
 
-/** Replies through `respond`, now or later. The result is called if no caller waits for the reply any more. */
+/** Replies through `respond`, now or later. It may return a function, which is called if the request is cancelled. */
 export type Handler<K extends Request['type']> = (
   peer: PeerId,
   request: MessageOf<K>,
@@ -34,7 +35,7 @@ export type Handler<K extends Request['type']> = (
 /** Decides when a request may be served. */
 export interface Admission {
   isCertain(): boolean
-  /** Undefined if the request may be served now. */
+  /** For a peer that is dead in this view, the wait for its refutation. Undefined if the request may be served now. */
   whenRefuted(peer: PeerId): Promise<void> | undefined
 }
 
@@ -51,7 +52,7 @@ export class RpcServer {
   readonly #open = new Map<PeerId, HighChurnMap<number, Cancel>>()
   /** Requests that wait until this member trusts its view. That takes 3 s at most (membership.md M6). */
   readonly #held = new Waiters()
-  /** The trace of the next request of a peer. */
+  /** The trace context for the next request of each peer. */
   readonly #traceparents = new Map<PeerId, { readonly call: number; readonly text: string }>()
   #admission: Admission | undefined
 
@@ -64,7 +65,7 @@ export class RpcServer {
     this.#handlers.set(type, handler as Handler<never>)
   }
 
-  /** The same for requests that are answered at once. */
+  /** Registers a handler that replies synchronously. */
   answer<K extends Request['type']>(type: K, answer: (peer: PeerId, request: MessageOf<K>) => Reply): void {
     this.handle(type, (peer, request, respond) => {
       respond(answer(peer, request))
@@ -80,17 +81,20 @@ export class RpcServer {
     this.#admission = admission
   }
 
-  /** This member trusts its view again. */
+  /** Serves the held requests, once this member trusts its view again. */
   release(): void {
     this.#held.wakeAll()
   }
 
-  /** Returns the final reply, if it was given at once. */
+  /** Handles a request from the network. Returns the final reply if the handler has sent it synchronously. */
   request(peer: PeerId, call: number, request: Request): Reply | undefined {
-    const open = this.#open.get(peer) ?? this.#firstOf(peer)
-    // A peer that uses a call number twice must not leave the earlier request open for ever.
+    const open = this.#open.get(peer) ?? this.#addPeer(peer)
+    // If a peer reuses a call id, cancel the earlier request, which would otherwise stay open forever.
     if (open.get(call) !== undefined) this.cancel(peer, call)
-    if (open.size >= REQUESTS_PER_PEER_MAX) return void this.#refuse(peer, call)
+    if (open.size >= REQUESTS_PER_PEER_MAX) {
+      this.#refuse(peer, call)
+      return undefined
+    }
     this.#deps.stats.requestsServedTotal++
     let last: Reply | undefined
     const respond = (reply: Reply): void => {
@@ -100,12 +104,14 @@ export class RpcServer {
       if (!this.#deps.outbox.post(peer, call, reply)) this.#refuse(peer, call, request.type === 'change')
     }
     const isTraced = this.#traceparents.size > 0
-    const withdraw = isTraced ? this.#inTrace(peer, call, request, respond) : this.#guarded(peer, request, respond)
-    if (last === undefined && withdraw !== undefined) open.set(call, withdraw)
+    const onCancel = isTraced
+      ? this.#serveTraced(peer, call, request, respond)
+      : this.#serveGuarded(peer, request, respond)
+    if (last === undefined && onCancel !== undefined) open.set(call, onCancel)
     return last
   }
 
-  #firstOf(peer: PeerId): HighChurnMap<number, Cancel> {
+  #addPeer(peer: PeerId): HighChurnMap<number, Cancel> {
     const open = new HighChurnMap<number, Cancel>()
     this.#open.set(peer, open)
     return open
@@ -115,21 +121,23 @@ export class RpcServer {
     if (this.#deps.tracing.serve.hasSubscribers) this.#traceparents.set(peer, { call, text })
   }
 
-  /** A load that the request begins belongs to the trace of the caller. */
-  #inTrace(peer: PeerId, call: number, request: Request, respond: Respond): Cancel | undefined {
-    const serve = () => this.#guarded(peer, request, respond)
+  /** Serves the request in the caller's trace, so that a load that it starts belongs to that trace too. */
+  #serveTraced(peer: PeerId, call: number, request: Request, respond: Respond): Cancel | undefined {
+    const serve = () => this.#serveGuarded(peer, request, respond)
     const traceparent = this.#traceparents.get(peer)
     if (traceparent?.call !== call) return serve()
     this.#traceparents.delete(peer)
-    let withdraw: Cancel | undefined
+    let onCancel: Cancel | undefined
     const context = { request: request.type, member: peer, traceparent: traceparent.text }
     void this.#deps.tracing.serve.trace(context, async () => {
-      withdraw = serve()
+      onCancel = serve()
     })
-    return withdraw
+    return onCancel
   }
 
-  /** `hasWaited`: this request has waited for a refutation of the peer already. */
+  /**
+   * Runs the handler once the request is admitted. `hasWaited`: it has already waited for the peer to refute its death.
+   */
   serve(peer: PeerId, request: Request, respond: Respond, hasWaited = false): Cancel | undefined {
     if (this.#admission?.isCertain() === false) return this.#hold(peer, request, respond, hasWaited)
     const refuted = hasWaited ? undefined : this.#admission?.whenRefuted(peer)
@@ -137,7 +145,7 @@ export class RpcServer {
     return this.#handle(peer, request, respond)
   }
 
-  /** Serves a request of this member itself. */
+  /** Serves a request from this member itself, without admission. */
   serveSelf(request: Request, respond: Respond): void {
     this.#handle(this.#deps.self, request, respond)
   }
@@ -149,9 +157,9 @@ export class RpcServer {
 
   cancel(peer: PeerId, call: number): void {
     const open = this.#open.get(peer)
-    const withdraw = open?.get(call)
+    const onCancel = open?.get(call)
     open?.delete(call)
-    withdraw?.()
+    onCancel?.()
     this.#deps.outbox.dropValue(peer, call)
   }
 
@@ -159,30 +167,33 @@ export class RpcServer {
     this.#traceparents.delete(peer)
     const open = this.#open.get(peer)
     this.#open.delete(peer)
-    // The end of one request may answer a later one.
+    // Cancelling one request may complete a later one, so each is looked up again.
     for (const call of open?.keys() ?? []) open?.get(call)?.()
   }
 
   #hold(peer: PeerId, request: Request, respond: Respond, hasWaited: boolean, until?: Promise<void>): Cancel {
-    let withdraw: Cancel | undefined
+    let onCancel: Cancel | undefined
     const serve = (): void => {
-      withdraw = this.#guarded(peer, request, respond, hasWaited)
+      onCancel = this.#serveGuarded(peer, request, respond, hasWaited)
     }
-    let isWithdrawn = false
+    let isCancelled = false
     if (until === undefined) this.#held.add(serve)
     else
       void until.then(() => {
-        if (!isWithdrawn) serve()
+        if (!isCancelled) serve()
       })
     return () => {
-      isWithdrawn = true
+      isCancelled = true
       this.#held.delete(serve)
-      withdraw?.()
+      onCancel?.()
     }
   }
 
-  /** An error here must neither crash the process nor leave the caller without a reply. */
-  #guarded(peer: PeerId, request: Request, respond: Respond, hasWaited = false): Cancel | undefined {
+  /**
+   * Like `serve`, but turns an exception into a reply, so that it neither crashes the process nor leaves the caller
+   * waiting.
+   */
+  #serveGuarded(peer: PeerId, request: Request, respond: Respond, hasWaited = false): Cancel | undefined {
     try {
       return this.serve(peer, request, respond, hasWaited)
     } catch (error) {
@@ -197,10 +208,10 @@ export class RpcServer {
     return { type: 'internalError', reason: `${(error as Error).name} while serving ${type}` }
   }
 
-  /** If even this message does not fit, the caller waits until its deadline. */
+  /** Refuses a request for lack of capacity. If even the refusal does not fit, the caller waits until its deadline. */
   #refuse(peer: PeerId, call: number, mayHaveChanged = false): void {
     if (this.#deps.outbox.isOpen(peer)) this.#deps.stats.requestsOverloadedTotal++
-    // After `overloaded`, the caller would take its changes for not made.
+    // `overloaded` promises the caller that nothing was applied, so it must not be sent if a change may have been.
     const reply = mayHaveChanged
       ? ({ type: 'internalError', reason: 'no capacity for the answer' } as const)
       : OVERLOADED
