@@ -1,18 +1,16 @@
 /**
  * Hashes strings with HalfSipHash-2-4, and maps keys to partitions.
  *
- * The hash is keyed. Somebody who chooses keys but does not know the salt cannot aim them all at one member.
+ * The hash is keyed, so somebody who chooses keys but does not know the salt cannot aim them all at one member.
  *
- * The hash uses 32-bit arithmetic, because JavaScript has fast integers of that width only. SipHash needs 64-bit
- * integers, which are BigInts here and some hundred times slower. Packages that avoid them are not keyed or bring
- * native code.
+ * HalfSipHash needs only 32-bit arithmetic, the only integer width that is fast in JavaScript. SipHash needs 64-bit
+ * integers, which would be BigInts and some hundred times slower. The packages that avoid them are either not keyed or
+ * use native code.
  *
- * The input is the UTF-16 code units of the string, two in each word. So a lookup of a key allocates and transcodes
- * nothing. The result equals HalfSipHash of the UTF-16LE bytes, so the published test vectors apply. It is the same on
- * every machine.
+ * The input is the string's UTF-16 code units, two per word, so hashing a key neither allocates nor transcodes. The
+ * result is the HalfSipHash of the UTF-16LE bytes on every machine, so the published test vectors apply.
  *
- * The hash does not keep the salt secret. A 64-bit salt does not protect against somebody who sees many hashes, but no
- * hash leaves the process from here.
+ * A 64-bit salt would not withstand an attacker who sees many hashes, but this module exposes none outside the process.
  */
 import { codeUnitAt } from '../../base/strings.ts'
 
@@ -24,7 +22,7 @@ export interface Salt {
 /** The root of all salts. Any constant will do, as long as it never changes. */
 const ROOT: Salt = { low: 0x63616368, high: 0x656d6573 }
 
-/** The salt for a name. The same name gets another salt within another one, for example in another mesh. */
+/** Derives a salt from a name and a parent salt. The same name gets a different salt in another mesh, for example. */
 export function saltOf(name: string, within: Salt = ROOT): Salt {
   const { low, high } = hash64(name, within)
   return { low, high }
@@ -49,23 +47,21 @@ export function hash52(text: string, salt: Salt = ROOT): number {
 /**
  * The number of partitions. Keys are placed, moved and compared by partition.
  *
- * Rendezvous placement is more even with more partitions, and each change of the view costs more. The fullest of 12 equal
- * members has 9 % more than its share, and the fullest of 32 has 18 %. Four times as many partitions would halve that, and
- * make a new view four times as expensive. Members with another number cannot join the mesh.
+ * More partitions spread the keys more evenly, but make each change of the view more expensive. The fullest of 12 equal
+ * members has 9 % more than its share, and the fullest of 32 has 18 % more. Four times as many partitions would halve
+ * that, at four times the cost per view. A member with a different number cannot join the mesh.
  */
 export const PARTITIONS = 4_096
 
 /**
- * The partition of a key. Each cache has its own salt (`partitioner.ts`), so a key lies in different
- * partitions for different caches. The salt is made once per cache, and a lookup hashes only the key.
+ * The partition of a key. Each cache has its own salt (`partitioner.ts`), so the same key falls into different
+ * partitions in different caches. The salt is computed once per cache, and a lookup hashes only the key.
  */
 export function partitionOf(encodedKey: string, salt: Salt): number {
   return hash32(encodedKey, salt) & (PARTITIONS - 1)
 }
 
-/**
- * The first or second 32 bits of the 32-bit or 64-bit variant. The round is written out twice so that it is inlined.
- */
+/** Returns one 32-bit word of the 32-bit or 64-bit variant. The round is written out twice, to inline it. */
 function halfSip(text: string, salt: Salt, width: 32 | 64, word: 0 | 1): number {
   let v0 = salt.low
   let v1 = salt.high ^ (width === 64 ? 0xee : 0)
@@ -106,7 +102,10 @@ function halfSip(text: string, salt: Salt, width: 32 | 64, word: 0 | 1): number 
   return (v1 ^ v3) >>> 0
 }
 
-/** Two code units. The last word has the remaining one and, in its highest byte, the length in bytes. */
+/**
+ * The input word at `i`: two code units. The last word holds the remaining unit, if any, and the length in bytes in its
+ * top byte.
+ */
 function wordAt(text: string, i: number, length: number): number {
   if (i + 1 < length) return codeUnitAt(text, i) | (codeUnitAt(text, i + 1) << 16)
   return (i < length ? codeUnitAt(text, i) : 0) | ((length * 2) << 24)

@@ -1,30 +1,31 @@
 /**
- * The primary and the backups of each partition, as a pure function of the members. Members with the same view have the
- * same table (placement.md S1).
+ * The placement table: the primary and the backups of each partition. It is a pure function of the members, so members
+ * with the same view compute the same table (placement.md S1).
  *
- * A row has the members of one partition by rank. Rank 0 is the primary, the member with the highest score. The next
- * rank is the highest score in a zone without a replica. The host counts if a member names no zone, or if all are in
- * one zone. If every zone has a replica, the highest score left is next.
+ * Each partition has a row of members, ordered by rank. Rank 0 is the primary, the member with the highest score
+ * (`rendezvous.ts`). Each further rank goes to the highest score at a *site* that has no replica yet, or to the highest
+ * remaining score once every site has one. A member's site is its zone, or its host if it has no zone or if all members
+ * are in the same zone.
  *
- * When the primary departs, the next rank takes over and has the data. The exception is a remaining member of the
- * primary's zone with a higher score. That member is empty and asks others.
+ * When the primary departs, the first backup normally takes over, and already has the data. The exception is another
+ * member at the primary's site that outscores this backup. It becomes primary without any records, and fetches them
+ * from the others.
  *
- * The choice is greedy, so the first k ranks do not depend on the length of the row. Caches with different numbers of
- * backups share one table. Members with weight 0 are filtered out and have no partitions. Equal scores go to the
- * smaller id.
+ * The ranking is greedy, so the first k ranks do not depend on the length of the row, and caches with different numbers
+ * of backups can share one table. Members with weight 0 get no partitions. Ties go to the smaller id.
  *
- * Rows are indices into the members sorted by id, in one typed array.
+ * All rows are stored in one typed array, as indices into the members sorted by id.
  */
 import { assert } from '../../base/assert.ts'
 import { hash52, hash64, PARTITIONS, type Salt } from './hash.ts'
-import { OPEN, type RankedMembers, Ranking } from './ranking.ts'
+import { type RankedMembers, Ranking, UNASSIGNED } from './ranking.ts'
 
-/** Among fewer members, one of them is in a third of the rows or more. */
-const MEMBERS_MIN_FOR_CHANGES = 12
+/** With fewer members, one change affects a third of the rows or more, so reusing rows does not pay. */
+const MEMBERS_MIN_FOR_REUSE = 12
 
 export interface Placed {
   readonly id: string
-  /** Members with the same placement id have the same partitions, one after the other. Default the id. */
+  /** The id by which the member is ranked. A successor that inherits it gets the same partitions. Defaults to `id`. */
   readonly placementId?: string | undefined
   /**
    * The share of the partitions, in proportion to other members. 0 means no partitions. It is finite and never
@@ -42,8 +43,8 @@ export class PartitionTable {
   readonly ids: readonly string[]
   /** See `digestOf`. */
   readonly digest: number
-  /** All that decides about the rows, by member. */
-  readonly #places: readonly string[]
+  /** For each member, everything that affects its ranks, as a string to compare with the next table. */
+  readonly #signatures: readonly string[]
   readonly #rows: Uint16Array
   readonly #indexOf: ReadonlyMap<string, number>
   readonly #replicaIds = new Array<readonly string[] | undefined>(PARTITIONS)
@@ -56,7 +57,7 @@ export class PartitionTable {
     this.ids = members.map(({ id }) => id)
     this.ranks = ranks
     this.digest = digestOf(members)
-    this.#places = placesOf(members)
+    this.#signatures = signaturesOf(members)
     this.#rows = rows
     this.#indexOf = new Map(this.ids.map((id, index) => [id, index]))
   }
@@ -66,18 +67,18 @@ export class PartitionTable {
     return this.#indexOf.has(id)
   }
 
-  /** Gives the next table the rows that stay, unless it is faster to begin anew. */
-  handRowsTo(ranking: Ranking, members: readonly Placed[]): void {
-    if (ranking.ranks !== this.ranks || members.length < MEMBERS_MIN_FOR_CHANGES) return
-    const indexBefore = new Map(this.#places.map((place, index) => [place, index]))
-    const indexNow = new Uint16Array(this.#places.length).fill(OPEN)
+  /** Passes the rows of this table to the ranking of the next one, unless ranking from scratch is faster. */
+  passRowsTo(ranking: Ranking, members: readonly Placed[]): void {
+    if (ranking.ranks !== this.ranks || members.length < MEMBERS_MIN_FOR_REUSE) return
+    const indexBefore = new Map(this.#signatures.map((signature, index) => [signature, index]))
+    const indexNow = new Uint16Array(this.#signatures.length).fill(UNASSIGNED)
     const changed: number[] = []
-    for (const [index, place] of placesOf(members).entries()) {
-      const was = indexBefore.get(place)
+    for (const [index, signature] of signaturesOf(members).entries()) {
+      const was = indexBefore.get(signature)
       if (was === undefined) changed.push(index)
       else indexNow[was] = index
     }
-    // Each of them costs a look at all rows.
+    // Each new or changed member has to be checked against every row, which pays only if there are few.
     if (changed.length * (this.ranks + 1) <= members.length) ranking.keep(this.#rows, indexNow, changed)
   }
 
@@ -125,8 +126,8 @@ export class PartitionTable {
   }
 
   /**
-   * Calls `visit` for each partition whose primary differs from the one in the table `before`, in order. Backups are left
-   * out, because the right to decide moves only with the primary.
+   * Calls `visit`, in order, for each partition whose primary differs from that in `before`. Changes of backups are
+   * ignored, because only the primary has authority over a partition.
    */
   eachMoved(
     before: PartitionTable,
@@ -136,7 +137,7 @@ export class PartitionTable {
     const rowsBefore = before.#rows
     const ranks = this.ranks
     const ranksBefore = before.ranks
-    // Indices are compared instead of ids, because ids are strings.
+    // Compare indices, which is cheaper than comparing string ids.
     const indexNow = Int32Array.from(before.ids, id => this.#indexOf.get(id) ?? -1)
     for (let partition = 0; partition < PARTITIONS; partition++) {
       const was = rowsBefore[partition * ranksBefore]
@@ -156,7 +157,10 @@ export class PartitionTable {
   }
 }
 
-/** Equal digests mean equal tables. A large mesh has many views, and a digest costs much less than a look at the table. */
+/**
+ * A hash of the data members: equal digests mean equal tables. A large mesh goes through many views, and a digest is
+ * much cheaper than a table.
+ */
 export function digestOf(members: readonly Placed[]): number {
   let sum = 0
   for (const member of members) if (member.weight > 0) sum = (sum + digestOfMember(member)) % 2 ** 52
@@ -175,8 +179,8 @@ function digestOfMember(member: Placed): number {
 }
 
 /**
- * Builds the table of these members. `replicaCount` is the largest number of replicas of any cache. The table `before` has
- * the same salt. It makes the work shorter, and changes nothing in the result.
+ * Builds the table for these members. `replicaCount` is the largest number of replicas of any cache. `before` is an
+ * earlier table with the same salt, whose rows are reused where possible. It does not affect the result.
  */
 export function buildTable(
   members: readonly Placed[],
@@ -185,9 +189,9 @@ export function buildTable(
   before?: PartitionTable
 ): PartitionTable {
   const placed = dataMembersOf(members)
-  assert(placed.length < OPEN, 'a mesh has fewer than 65,535 data members')
+  assert(placed.length < UNASSIGNED, 'a mesh has fewer than 65,535 data members')
   const ranking = new Ranking(rankedMembersOf(placed, salt), Math.min(replicaCount, placed.length))
-  before?.handRowsTo(ranking, placed)
+  before?.passRowsTo(ranking, placed)
   return new PartitionTable(placed, ranking.ranks, ranking.finish())
 }
 
@@ -195,7 +199,7 @@ function dataMembersOf(members: readonly Placed[]): readonly Placed[] {
   return members.filter(({ weight }) => weight > 0).sort((a, b) => (a.id < b.id ? -1 : 1))
 }
 
-function placesOf(members: readonly Placed[]): string[] {
+function signaturesOf(members: readonly Placed[]): string[] {
   const sites = siteNamesOf(members)
   return members.map(({ id, placementId = id, weight }, index) =>
     JSON.stringify([id, placementId, weight, sites[index]])
@@ -215,7 +219,7 @@ function rankedMembersOf(placed: readonly Placed[], salt: Salt): RankedMembers {
   }
 }
 
-/** The zone of each member, or its host if it names no zone. If all are in one zone, only hosts tell them apart. */
+/** The site of each member: its zone, or its host if it has no zone or if all members are in the same zone. */
 export function siteNamesOf(placed: readonly Placed[]): string[] {
   const isOneZone = new Set(placed.map(({ zone }) => zone)).size === 1
   return placed.map(({ zone, host }) => (isOneZone || zone === undefined ? `host ${host}` : `zone ${zone}`))

@@ -1,29 +1,29 @@
 /**
  * Maps the keys of all caches of a mesh to partitions.
  *
- * All versions of a cache place a key in the same partition. So the primary of a key sees its changes, its loads and
- * its values in every version (placement.md S4).
+ * All versions of a cache place a key in the same partition, so the key's primary sees its changes, loads and values in
+ * every version (placement.md S4). The partitioner also tracks which versions of each cache exist.
  */
 import { PARTITIONS, partitionOf, type Salt, saltOf } from './hash.ts'
 
-/** The namespace whose keys choose their partition. They are lists that end with its number. */
+/** The namespace of key filters, whose keys are not hashed: each is a list that ends with its partition number. */
 export const NUMBERED = '["filter","exists",""]'
 
 /**
- * So many namespaces are kept: several versions of all caches that a process may declare. For any other one, the salt
- * is computed each time, and the other versions do not know of it.
+ * Maximum number of namespaces that are tracked: enough for several versions of all caches that a process may declare.
+ * For any further namespace, the salt is computed on each call, and `versionsOf` does not list it for other versions.
  */
 export const NAMESPACES_MAX = 16_384
-/** The end of a namespace that has no versions. */
+/** The suffix of a namespace without a version. */
 export const NO_VERSION = ',""]'
 
-/** The versions of a cache share this. */
+/** The state that all versions of a cache share. */
 interface PlacedCache {
   readonly salt: Salt
   readonly isNumbered: boolean
   /** The known versions, in the order in which they were learned. */
   namespaces: string[]
-  /** Each module that handles a call asks for the partition of its key, so the last answer is kept. */
+  /** The last lookup is memoized, because every module that handles a call looks up the partition of the same key. */
   lastKey: string | undefined
   lastPartition: number
 }
@@ -48,15 +48,15 @@ export class Partitioner {
   }
 
   /**
-   * This version of a cache, and all that this member has learned or placed a key of. The question teaches no version.
-   * Otherwise the clears of two regions would pass old versions back and forth for ever.
+   * Returns this namespace, and all versions of its cache that this member has learned or placed a key of. It does not
+   * register `namespace`, because the clears of two regions would then pass old versions back and forth forever.
    */
   versionsOf(namespace: string): readonly string[] {
     const known = this.#byNamespace.get(namespace)
     return known?.namespaces ?? [...(this.#byName.get(withoutVersion(namespace))?.namespaces ?? []), namespace]
   }
 
-  /** From now on, the other versions of the cache know of this one. */
+  /** Registers a version, so that `versionsOf` lists it for the other versions of its cache. */
   learn(namespace: string): void {
     if (!this.#byNamespace.has(namespace)) this.#add(namespace)
   }
@@ -74,7 +74,7 @@ export class Partitioner {
     const isNumbered = namespace === NUMBERED
     const salt = cacheSaltOf(namespace, this.salt)
     const cache = this.#byName.get(name) ?? { salt, isNumbered, namespaces: [], lastKey: undefined, lastPartition: 0 }
-    // A counter has no version, so it is kept only for speed. It is never forgotten, and must leave space for caches.
+    // A counter has no version, and is tracked only for speed. It is never removed, so it must leave room for caches.
     const countMax = namespace.endsWith(NO_VERSION) ? NAMESPACES_MAX / 4 : NAMESPACES_MAX
     if (this.#byNamespace.size >= countMax) return cache
     cache.namespaces.push(namespace)
@@ -84,7 +84,7 @@ export class Partitioner {
   }
 }
 
-/** Another member may send any key. */
+/** The partition number at the end of a key. It is masked into range, because a peer may send any key. */
 function numberIn(key: string): number {
   return Number.parseInt(key.slice(key.lastIndexOf(',') + 1), 10) & (PARTITIONS - 1)
 }
@@ -95,8 +95,8 @@ export function cacheSaltOf(namespace: string, meshSalt: Salt): Salt {
 }
 
 /**
- * A namespace is a JSON list of strings, and the last one is the version. A quote within a string is escaped, so this
- * separator stands only between two strings.
+ * Strips the version from a namespace, which is a JSON list of strings with the version last. Quotes within a string
+ * are escaped, so the separator `","` occurs only between two strings.
  */
 export function withoutVersion(namespace: string): string {
   const end = namespace.lastIndexOf('","')
