@@ -1,6 +1,7 @@
 /**
- * Warns the operator if discovery names addresses and no member answers there, and says why. A mesh of one member works
- * like any other. Without the warning, a wrong secret would show only in the load of the origin.
+ * Warns the operator when discovery returns addresses but no member answers at any of them, and gives the reasons. A
+ * mesh of one member works like any other, so without this warning a wrong secret would show only as load on the
+ * origin.
  */
 
 import type { Address } from '../../base/ports/transport.ts'
@@ -8,20 +9,23 @@ import { errorText } from '../../base/thrown.ts'
 import type { Runtime } from '../rpc/runtime.ts'
 
 /**
- * No warning comes in the first moments after a start. With one discovery round and one dial without an answer, the
- * warning comes after at most 5 s.
+ * How long a member may be alone after its start without a warning. Allowing for one discovery round and one dial that
+ * times out, the warning comes within 5 s.
  */
 const GRACE_MS = 2_000
-/** A member that had others may be alone for this long: in a small mesh, the others are restarted now and then. */
+/** The grace period once a member has had peers. It is longer, because in a small mesh all others may be restarting. */
 const RESTART_MS = 60_000
-/** The same warning is repeated after this time. A warning with another reason is logged at once. */
+/** Minimum interval between identical warnings. A warning with different reasons is logged immediately. */
 const QUIET_MS = 600_000
 const REASONS_MAX = 5
 
 export interface AloneWarningDeps extends Pick<Runtime, 'mesh' | 'clock' | 'stats' | 'throttledLog'> {}
 
 export class AloneWarning {
-  /** Addresses of this process. Discovery still names that of a thread that has crashed (`thread: true`). */
+  /**
+   * Addresses of this process, which are ignored. Discovery may still return that of a crashed data thread (`thread:
+   * true`).
+   */
   readonly own = new Set<Address>()
   readonly #deps: AloneWarningDeps
   #aloneSinceMs: number | undefined
@@ -31,14 +35,14 @@ export class AloneWarning {
     this.#deps = deps
   }
 
-  /** Others are here. */
+  /** Called when a discovery round has found other members. */
   reset(): void {
     this.#aloneSinceMs = undefined
     this.#graceMs = RESTART_MS
   }
 
-  /** A discovery round has found no member. `errors` has the reason for each address. */
-  roundOver(beganMs: number, errors: ReadonlyMap<Address, unknown>): void {
+  /** Called when a discovery round has found no member. `errors` holds the dial error of each address. */
+  roundCompleted(beganMs: number, errors: ReadonlyMap<Address, unknown>): void {
     const { mesh, clock, stats, throttledLog } = this.#deps
     const failed = new Map([...errors].filter(([address]) => !this.own.has(address)))
     this.#aloneSinceMs ??= beganMs
@@ -53,8 +57,8 @@ export class AloneWarning {
 }
 
 /**
- * The reasons as one string, for example `10.0.0.5:7700 and 3 more: nobody listens there`. It does not depend on the
- * order of the addresses.
+ * Groups the addresses by error, for example `10.0.0.5:7700 and 3 more: nobody listens there`. The result does not
+ * depend on the order of the addresses.
  */
 function reasonsOf(failed: ReadonlyMap<Address, unknown>): string {
   const byReason = new Map<string, Address[]>()

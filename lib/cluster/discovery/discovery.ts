@@ -1,10 +1,11 @@
 /**
- * Looks for other members, for as long as this one lives. So two meshes that were started apart find each other.
+ * Finds other members: announces this one, polls the discovery sources, and dials the addresses that they return.
+ * Polling continues for the member's whole life, so that two meshes that were started separately still merge.
  *
- *   announce this member ─▶ round: ask each source, and dial its new addresses ─▶ pause ─▶ next round
+ *   announce this member ─▶ round: query each source, and dial its new addresses ─▶ pause ─▶ next round
  *
- * A source only names addresses. The handshake proves who answers there. Each step has a deadline, and no source can block
- * another one.
+ * A source only supplies addresses; the handshake authenticates whoever answers there. Every step has a deadline, and
+ * the sources run concurrently, so a slow one does not delay the dials of another.
  */
 
 import { within } from '../../base/async.ts'
@@ -22,20 +23,25 @@ import { expandEach, FIND_MS_MAX, findInTime } from './sources.ts'
 const EARLY_ROUND_EVERY_MS = 1_000
 const EARLY_ROUNDS = 10
 const LATE_ROUND_EVERY_MS = 5_000
-/** After this many rounds, up to 20 s, nobody is expected any more at a source or an address without an answer. */
+/**
+ * From this round on, after up to 20 s, a source or an address that does not answer no longer sets `mayOthersExist`.
+ */
 const SILENT_ROUNDS_MAX = 5
-/** A failure is logged again after this time. It matters less to a member that has found others. */
+/** Minimum intervals between warnings about the same failure. It matters less once the member has found others. */
 const ALONE_QUIET_MS = 600_000
 const LINKED_QUIET_MS = 3_600_000
-/** The number of addresses of one source that a round dials at once. */
+/** The addresses of one source are dialled in batches of this size. */
 const DIALS_MAX = 32
-/** A member that is alone dials the next ones after this time. Silent addresses must not use up the time of a start. */
+/**
+ * A member that is alone starts the next batch after this time at most, so that unresponsive addresses do not delay its
+ * start.
+ */
 const NEXT_DIALS_MS = 500
 
 export interface DiscoveryDeps extends Pick<Runtime, 'mesh' | 'clock' | 'random' | 'stats' | 'log' | 'throttledLog'> {
   readonly transport: Transport
   readonly sources: readonly DiscoverySource[]
-  /** The member is here already, or is dialled without discovery. */
+  /** True if the address needs no dial: its member is already present, or is dialled without discovery. */
   readonly isKnown: (address: Address, peer: PeerId | undefined) => boolean
   /** The peer is another process of the mesh. */
   readonly isOther: (peer: PeerId) => boolean
@@ -52,14 +58,17 @@ export class Discovery {
   readonly #aloneWarning: AloneWarning
   readonly #refusalTracker = new RefusalTracker()
   readonly #stopped = new AbortController()
-  #own: readonly Address[] = []
-  /** The last answer of each source. Without it, a failure of DNS would admit a process that all others refuse. */
+  #ownAddresses: readonly Address[] = []
+  /**
+   * The last successful answer of each source. Without it, a DNS failure would leave no refusals to count, and a
+   * process that all others refuse would be admitted.
+   */
   readonly #lastFound: (readonly Address[])[] = []
   /** Undefined while a round runs. */
-  #disarmRound: Cancel | undefined
+  #cancelNextRound: Cancel | undefined
   #rounds = 0
   #lastEarlyRound = EARLY_ROUNDS
-  /** Sources that are still announcing this member. Some can find others only after that. */
+  /** The number of sources that are still announcing this member. Some cannot find others until that is done. */
   #pendingAnnouncements = 0
   readonly #failedToAnnounce: DiscoverySource[] = []
   #stopAnnouncing: (() => Promise<void>)[] = []
@@ -82,29 +91,29 @@ export class Discovery {
   /** Announces this member, and begins the rounds. */
   async start(addresses: readonly Address[]): Promise<void> {
     const { clock, transport, sources } = this.#deps
-    this.#own = addresses
+    this.#ownAddresses = addresses
     for (const address of addresses) this.knownAddresses.answered(address, transport.self)
     await within(clock, FIND_MS_MAX, Promise.all(sources.map(source => this.#announce(source))))
     this.#discover()
   }
 
-  /** The next rounds are as frequent as the first ones. */
+  /** Returns to the short interval of the first rounds. */
   hurry(): void {
     this.#lastEarlyRound = this.#rounds + EARLY_ROUNDS
-    if (this.#disarmRound === undefined) return
-    this.#disarmRound()
+    if (this.#cancelNextRound === undefined) return
+    this.#cancelNextRound()
     this.#discoverLater()
   }
 
   async stop(): Promise<void> {
     this.#stopped.abort()
-    this.#disarmRound?.()
+    this.#cancelNextRound?.()
     const stopping = this.#stopAnnouncing.splice(0).map(stop => this.#reportErrors('stop announcing', stop))
     await within(this.#deps.clock, FIND_MS_MAX, Promise.all(stopping))
   }
 
   async #announce(source: DiscoverySource): Promise<void> {
-    const self = { mesh: this.#deps.mesh, id: this.#deps.transport.self, addresses: this.#own }
+    const self = { mesh: this.#deps.mesh, id: this.#deps.transport.self, addresses: this.#ownAddresses }
     this.#pendingAnnouncements++
     const announced = await this.#reportErrors(source.name, async () => ({ stop: await source.announce?.(self) }))
     this.#pendingAnnouncements--
@@ -115,7 +124,7 @@ export class Discovery {
   }
 
   #discover(): void {
-    this.#disarmRound = undefined
+    this.#cancelNextRound = undefined
     void this.#round().finally(() => this.#discoverLater())
   }
 
@@ -123,7 +132,7 @@ export class Discovery {
     if (this.#stopped.signal.aborted) return
     const everyMs = this.#rounds < this.#lastEarlyRound ? EARLY_ROUND_EVERY_MS : LATE_ROUND_EVERY_MS
     const inMs = everyMs * (0.75 + this.#deps.random.float() / 2)
-    this.#disarmRound = this.#deps.clock.after(inMs, () => this.#discover())
+    this.#cancelNextRound = this.#deps.clock.after(inMs, () => this.#discover())
   }
 
   async #round(): Promise<void> {
@@ -132,7 +141,7 @@ export class Discovery {
     this.#rounds++
     const beganMs = clock.monotonic()
     const isAnnouncing = this.#pendingAnnouncements > 0
-    // This round does not wait for them. Otherwise a source that fails for good would delay each start.
+    // Retry failed announcements in the background. Otherwise a source that always fails would delay every start.
     for (const source of this.#failedToAnnounce.splice(0)) void this.#announce(source)
     const addresses = new Set<Address>()
     const failed = new Map<Address, unknown>()
@@ -148,10 +157,14 @@ export class Discovery {
     const { named } = this
     const hasNoAnswer = [...failed.values()].some(error => error instanceof ConnectTimeout)
     const mayOthersExist = isAnnouncing || found.includes(undefined) || hasNoAnswer
-    // A new link may be reported one turn after its dial has completed.
+    // Deferred, because a new link may be reported one turn after its dial has completed.
     clock.defer(() => {
       this.mayOthersExist = mayOthersExist && this.#rounds < SILENT_ROUNDS_MAX
-      this.#refusalTracker.roundOver(refusalsIn(named, failed, this.#own), others() + 1, this.#rounds >= EARLY_ROUNDS)
+      this.#refusalTracker.roundCompleted(
+        refusalsIn(named, failed, this.#ownAddresses),
+        others() + 1,
+        this.#rounds >= EARLY_ROUNDS
+      )
       onRoundOver()
     })
     this.#warnIfAlone(beganMs, [...addresses], failed)
@@ -165,10 +178,10 @@ export class Discovery {
       return peer !== undefined && isOther(peer)
     })
     if (others() > 0 || hasAnswered) this.#aloneWarning.reset()
-    else this.#aloneWarning.roundOver(beganMs, failed)
+    else this.#aloneWarning.roundCompleted(beganMs, failed)
   }
 
-  /** Undefined if the source has failed or has not answered in time. Then other members may be there. */
+  /** Undefined if the source failed or timed out, which leaves open whether other members exist. */
   #addressesOf(source: DiscoverySource): Promise<readonly Address[] | undefined> {
     const { clock, log } = this.#deps
     const warn = (code: string, message: string): void => log.warn({ code }, message)
@@ -185,11 +198,12 @@ export class Discovery {
       seen.add(address)
       const peer = this.knownAddresses.peerAt(address)
       if (!isKnown(address, peer)) addresses.push(address)
-      // The member there is in the view, and no other process is.
+      // While this member is alone, a known address that leads to no other process is one of its own.
       else if (isAlone && (peer === undefined || !isOther(peer))) this.#aloneWarning.own.add(address)
     }
     await this.#dialAll(addresses, failed)
-    // The system puts the nearest address of a name first. So with a name for all members, each would reach only itself.
+    // The resolver sorts the nearest address of a name first. If one name stands for all members, each would reach only
+    // itself, so the individual addresses behind the name are dialled too.
     const behind = addresses.flatMap(address => transport.addressesBehind?.(address) ?? [])
     if (behind.length > 0) await this.#dialNew(behind, seen, failed)
   }
@@ -209,18 +223,20 @@ export class Discovery {
     try {
       this.knownAddresses.answered(address, await this.#deps.transport.connect(address))
     } catch (error) {
-      // Nobody is there, or authentication failed. The next round tries again.
+      // Nobody is listening, or authentication failed. The next round retries.
       failed.set(address, error)
       this.#deps.log.debug({ address, reason: errorText(error) }, 'a discovered address did not answer')
     }
   }
 
-  /** Logs an error of a source that the application has provided. Such an error must not stop this member. */
+  /**
+   * Runs code of a source, and logs its errors. The application may have supplied it, and it must not stop this member.
+   */
   async #reportErrors<T>(what: string, work: () => Promise<T>): Promise<T | undefined> {
     try {
       return await work()
     } catch (error) {
-      // A member that has left does not ask again.
+      // The warning announces a retry, and there is none after a stop.
       if (this.#stopped.signal.aborted) this.#deps.log.debug({ err: error }, `'${what}' failed while leaving`)
       else this.#failed(what, error)
       return undefined

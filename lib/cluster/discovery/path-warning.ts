@@ -1,20 +1,20 @@
 /**
- * Warns the operator if two members cannot reach each other, although others reach both. A relay carries their link, so
- * nothing fails. But each call between them takes a detour, and no error says why.
+ * Warns the operator when two members cannot reach each other, although others reach both (membership.md M9). A relay
+ * carries their link, so nothing fails, but every call between them takes a detour that would otherwise go unnoticed.
  *
- * The warning comes when a direct dial fails while the link is relayed. So a fault of a second or two gives none.
+ * The warning is logged when a direct dial fails while the link is relayed, so a fault of a second or two causes none.
  */
 
 import type { ThrottledLog } from '../../base/observe/log.ts'
 import type { Address, PeerId } from '../../base/ports/transport.ts'
 
-/** The warning is repeated after this time. */
+/** Minimum interval between warnings about the same peer. */
 const QUIET_MS = 3_600_000
 
 export interface BrokenPath {
   readonly peer: PeerId
   readonly names: { readonly self: string; readonly peer: string; readonly relay: string }
-  /** Why each address of the peer has failed. */
+  /** The dial error for each address of the peer. */
   readonly failed: ReadonlyMap<Address, string>
 }
 

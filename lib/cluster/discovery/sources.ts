@@ -1,8 +1,8 @@
 /**
- * Sources of addresses where other members may be found. A source only names addresses. The handshake proves who
- * answers there, so a wrong address costs one dial.
+ * The `seeds` source, and the helpers that query any discovery source and expand its ranges of ports.
  *
- * All sources are asked again for as long as the member lives. So two meshes that were started apart find each other.
+ * A source only supplies addresses. The handshake authenticates whoever answers there, so a wrong address costs one
+ * dial.
  */
 import { orAborted, whenAborted } from '../../base/async.ts'
 import { got, MeshError } from '../../base/errors.ts'
@@ -32,11 +32,12 @@ const TOO_SLOW = `it gave no answer within ${FIND_MS_MAX / 1_000} s`
 export function seeds(addresses: readonly string[] | string | undefined): DiscoverySource {
   const given = listOf(addresses)
   const all = given.flatMap(expandRange)
-  // A range stays one string here, because it may belong to several meshes (`refusal-tracker.ts`).
+  // `find` returns ranges unexpanded. A range may be shared by several meshes, so refusals within it must not count
+  // (`refusal-tracker.ts`).
   return remakeable({ name: 'seeds', addresses: all, find: () => given }, 'seeds', given)
 }
 
-/** The type allows undefined for `seeds(process.env.SEEDS)`, where only the running process knows better. */
+/** Validates the argument of `seeds`. Its type allows undefined so that `seeds(process.env.SEEDS)` compiles. */
 function listOf(addresses: unknown): readonly string[] {
   if (Array.isArray(addresses)) return addresses
   const list = typeof addresses === 'string' ? addresses.split(',').map(address => address.trim()) : []
@@ -50,29 +51,29 @@ function listOf(addresses: unknown): readonly string[] {
 
 export function asSource(discovery: Discovery): DiscoverySource {
   if (typeof discovery !== 'function') return discovery
-  // A function in JavaScript may return nothing. That names nobody, and is no failure.
+  // A JavaScript function may return nothing. That counts as an empty list, not as a failure.
   return { name: discovery.name || 'function', find: async () => (await discovery()) ?? [] }
 }
 
-/** Rejects if the source fails or is too slow. The signal tells that this member has stopped. */
+/** Queries a source, and rejects if it fails or takes over `FIND_MS_MAX`. `o.signal` aborts when this member stops. */
 export async function findInTime(
   source: DiscoverySource,
   clock: Clock,
   o: Parameters<DiscoverySource['find']>[0]
 ): Promise<Address[]> {
   const controller = new AbortController()
-  const disarm = clock.after(FIND_MS_MAX, () => controller.abort(new Error(TOO_SLOW)))
+  const cancelTimeout = clock.after(FIND_MS_MAX, () => controller.abort(new Error(TOO_SLOW)))
   // A lookup that outlives this member would keep the process alive.
   const unsubscribe = whenAborted(o.signal, () => controller.abort(new Error('this member has left')))
   const { signal } = controller
-  // A source may ignore the signal, and a plain function does not get it.
+  // Race against the signal, because a source may ignore it, and a plain function never receives it.
   const found = orAborted(signal, async () => source.find({ ...o, signal }))
   try {
-    // A source in JavaScript may return anything. As a string, it is refused like any other wrong address.
+    // A JavaScript source may return anything. Converted to a string, it is rejected later like any invalid address.
     return [(await found) ?? []].flat().map(String)
   } finally {
     unsubscribe()
-    disarm()
+    cancelTimeout()
   }
 }
 
@@ -91,17 +92,17 @@ export function expandRange(address: string): Address[] {
 }
 
 /**
- * Expands the answer of a source. A wrong address is reported, and the others still count.
+ * Expands all ranges in the answer of a source. An invalid address is reported and skipped.
  *
- * The first ports of all ranges come first, because members take the first free one. So the ranges of silent machines
- * do not use up the time of a start.
+ * Members take the first free port of a range, so the result lists the first ports of all ranges first. The long ranges
+ * of unresponsive machines then do not delay a start.
  */
-export function expandEach(named: readonly Address[], onWrong: (error: unknown) => void): Address[] {
+export function expandEach(named: readonly Address[], onInvalid: (error: unknown) => void): Address[] {
   const ranked = named.flatMap(address => {
     try {
       return expandRange(address).map((one, rank) => ({ one, rank }))
     } catch (error) {
-      onWrong(error)
+      onInvalid(error)
       return []
     }
   })

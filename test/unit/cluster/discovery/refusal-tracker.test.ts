@@ -3,11 +3,11 @@ import { RefusalTracker, TIED_ROUNDS_MAX } from '../../../../lib/cluster/discove
 
 /** The numbers of members that refuse a process, after each round. */
 function countsOf(
-  rounds: readonly (readonly [refusedBy: number, members: number, hasLookedLong?: boolean])[]
+  rounds: readonly (readonly [refusedBy: number, members: number, isPastEarlyRounds?: boolean])[]
 ): number[] {
   const refusalTracker = new RefusalTracker()
-  return rounds.map(([refusedBy, members, hasLookedLong = true]) => {
-    refusalTracker.roundOver(refusedBy, members, hasLookedLong)
+  return rounds.map(([refusedBy, members, isPastEarlyRounds = true]) => {
+    refusalTracker.roundCompleted(refusedBy, members, isPastEarlyRounds)
     return refusalTracker.count
   })
 }
