@@ -1,5 +1,6 @@
 /**
- * The worker thread with the keys of a process (`thread: true`). Its program is `lib/data-thread.ts`.
+ * Starts the worker thread that holds the data of a process (`thread: true`), and exchanges messages with it. Its entry
+ * point is `lib/data-thread.ts`.
  *
  * The thread runs without the options and the preloaded modules of the process. They belong to the application, and many
  * of them start servers or tracers of their own.
@@ -13,11 +14,11 @@ import type { Answers, Thread } from '../base/ports/thread.ts'
 interface Question {
   readonly name: string
   readonly options: unknown
-  /** Each answer has a port of its own. */
+  /** Each request has its own port for the reply. */
   readonly port: MessagePort
 }
 
-/** An error itself would lose its class and its code on the way. */
+/** Errors are sent as code and message, because structured cloning would lose their class and their code. */
 type Answer = { readonly value: unknown } | { readonly code: ErrorCode; readonly message: string }
 
 /** Starts the thread, which keeps the process alive until `stop`. */
@@ -25,7 +26,7 @@ export function startThread<A extends Answers, Message>(onMessage: (message: Mes
   const worker = startWorker()
   worker.on('message', onMessage)
   const ended = new Promise<MeshError>(resolve => {
-    // The thread may throw anything. An error of this listener would crash the application.
+    // The thread may throw any value, and an exception in this listener would crash the application.
     worker.once('error', (error: Partial<NodeJS.ErrnoException> | null) =>
       resolve(
         `${error?.code}`.endsWith('MODULE_NOT_FOUND')
@@ -35,7 +36,7 @@ export function startThread<A extends Answers, Message>(onMessage: (message: Mes
     )
     worker.once('exit', code => resolve(endedBy(`exit code ${code}`)))
   })
-  // A race with `ended` would keep each answer in memory until the thread exits.
+  // A signal, because `Promise.race` with `ended` would keep every reply in memory until the thread exits.
   const end = new AbortController()
   void ended.then(reason => end.abort(reason))
   const ask = (name: string, options: unknown): Promise<unknown> => {
@@ -55,7 +56,7 @@ export function startThread<A extends Answers, Message>(onMessage: (message: Mes
   return { ask: askUnlessEnded as Thread<A>['ask'], ended, stop: () => worker.terminate() }
 }
 
-/** In the thread itself: answers the application. */
+/** Called in the thread: serves the requests of the application. */
 export function answer(answers: Answers): void {
   parentPort?.on('message', async ({ name, options, port }: Question) => {
     const work = answers[name] as (options: unknown) => Promise<unknown>
@@ -70,7 +71,7 @@ export function answer(answers: Answers): void {
   })
 }
 
-/** In the thread itself: tells the application something that it has not asked for. */
+/** Called in the thread: sends the application a notification. */
 export function tell(message: object): void {
   parentPort?.postMessage(message)
 }

@@ -1,8 +1,8 @@
 /**
- * Tracing channels of Node, named `cachemesh.get`, `cachemesh.load` and so on. Each one tells `start`, `end`,
- * `asyncStart`, `asyncEnd` and `error`, like those of other libraries.
+ * Publishes traces on Node's tracing channels `cachemesh.get`, `cachemesh.load` and so on. Each has the usual events
+ * `start`, `end`, `asyncStart`, `asyncEnd` and `error`.
  *
- * Node could trace a promise by itself. But then the context would have the value of the cache.
+ * `tracePromise` is not used, because it would put the result, a cached value, into the context.
  */
 import { tracingChannel } from 'node:diagnostics_channel'
 import { directly, type TraceChannel, type TraceContext, tracingOf, type Within } from '../base/ports/tracing.ts'

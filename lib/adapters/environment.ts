@@ -1,6 +1,6 @@
 /**
- * Facts about the machine of a member: the name of the host, the process id and the memory limit. They also tell
- * whether a mesh is not wanted there, or not possible.
+ * Reads the environment of a member: the host name, the process id and the memory limit. It also detects environments
+ * in which a mesh is unwanted or impossible.
  */
 import { existsSync, readlinkSync } from 'node:fs'
 import { homedir, hostname, totalmem } from 'node:os'
@@ -47,10 +47,11 @@ export function machineFacts(env: NodeJS.ProcessEnv = process.env): MachineFacts
 }
 
 /**
- * The folder of the application: the outermost one with a `package.json` around the working directory. So all packages
- * of a monorepo are one project. The home directory is none, because many people have such a file there by accident.
+ * The folder of the application: the outermost ancestor of the working directory with a `package.json`, so that all
+ * packages of a monorepo are one project. The home directory does not count, because it often has such a file by
+ * accident.
  *
- * Undefined in production. During a deploy, the old and the new release run side by side in two folders.
+ * Undefined in production, where the old and the new release run side by side in two folders during a deploy.
  */
 export function projectFolder(env: NodeJS.ProcessEnv = process.env): string | undefined {
   if (env.NODE_ENV === 'production') return undefined

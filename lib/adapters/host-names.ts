@@ -1,8 +1,8 @@
 /**
  * Looks up the host names that this member dials.
  *
- * All dials to a host share one lookup. Node runs only two at a time for the whole process, and a dial that gives up cannot
- * cancel its own. So if a name server hangs, the lookups of the application would wait behind more and more of them.
+ * Concurrent dials to a host share one lookup. Node runs only two lookups at a time per process, and a lookup cannot be
+ * cancelled. Without sharing, they would pile up while a name server hangs, and block the application's own.
  */
 import dns, { type LookupAddress, type LookupOptions } from 'node:dns'
 import type { LookupFunction } from 'node:net'
@@ -47,7 +47,7 @@ export class HostNames {
   }
 }
 
-/** One IPv4 and one IPv6 address are mostly the same machine. */
+/** The addresses of each family that has several. One IPv4 and one IPv6 address usually belong to the same machine. */
 function ofSeveralMachines(found: readonly LookupAddress[]): string[] {
   return found
     .filter(one => found.some(other => other.family === one.family && other.address !== one.address))

@@ -1,5 +1,5 @@
 /**
- * Addresses that people write for `listen` and `announce`, and the addresses that other members may dial.
+ * Parses the options `listen` and `announce`, and derives the addresses that other members can dial.
  *
  * `listen` accepts a range of ports, because each process of a host needs its own. With one port, the workers of
  * node:cluster and PM2 would share it, and any of them would answer a dial.
@@ -14,7 +14,10 @@ import { got, MeshError } from '../base/errors.ts'
 import { formatAddress, parseListen, readRange } from '../base/ports/address.ts'
 import type { Address } from '../base/ports/transport.ts'
 
-/** The rest of a range, or any free port in place of a single one. Discovery mostly names only the first port. */
+/**
+ * `listen` without its first port, which is often the only one that discovery lists: the rest of a range, or any free
+ * port.
+ */
 export function besideFirstPort(listen: string): string {
   const { host, portFrom, portTo } = parseListen(listen)
   return portFrom === portTo ? formatAddress(host, 0) : `${formatAddress(host, portFrom + 1)}-${portTo}`
@@ -63,7 +66,7 @@ export function announcedHosts(
   return [{ host: only, port: 0 }]
 }
 
-/** A sandbox may hide them, such as systemd with `RestrictAddressFamilies`. */
+/** The network interfaces. A sandbox may hide them, such as systemd with `RestrictAddressFamilies`. */
 function ownInterfaces(): NodeJS.Dict<NetworkInterfaceInfo[]> {
   try {
     return networkInterfaces()

@@ -1,6 +1,6 @@
 /**
- * Makes a folder for this user alone, and those around it. Node's `mkdir` with `recursive` reports a read-only disk as
- * ENOENT, and never returns in `/proc`.
+ * Creates a folder and its parents, accessible only to this user. Node's `mkdir` with `recursive` is not used, because
+ * it reports a read-only disk as ENOENT, and never returns in `/proc`.
  */
 import { mkdir } from 'node:fs/promises'
 import { dirname } from 'node:path'

@@ -1,12 +1,12 @@
 /**
  * The TLS keys of a mesh, made from its secrets.
  *
- * The name of the mesh goes into each key. So several meshes may share a secret and stay apart. A mesh without a secret
- * has a key that anybody can compute. It keeps apart meshes with different names, and nothing more.
+ * The name of the mesh goes into each key, so several meshes can share a secret and stay separate. A mesh without a
+ * secret has a key that anybody can compute, which only separates meshes with different names.
  *
- * The first message of a handshake shows the identity of the key, and a proof of the key. Somebody who sees it can test
- * guesses of the secret against it, without another connection. That is hopeless against 32 random bytes. Against a string
- * that somebody has made up, scrypt makes each guess cost 50 ms and 16 MiB.
+ * The first message of a handshake contains the identity of the key and a proof of it, so an eavesdropper can test
+ * guesses of the secret offline. That is hopeless against 32 random bytes. For a passphrase, scrypt makes each guess
+ * cost 50 ms and 16 MiB.
  */
 import { hkdfSync, type ScryptOptions, scrypt } from 'node:crypto'
 import { promisify } from 'node:util'
@@ -15,7 +15,7 @@ import { promisify } from 'node:util'
 export type Secret = string | Uint8Array
 
 export interface MeshKey {
-  /** Names the key in the handshake, and tells nothing about it. */
+  /** Identifies the key in the handshake, without revealing anything about it. */
   readonly identity: string
   readonly psk: Buffer
 }
@@ -26,7 +26,7 @@ const IDENTITY_PREFIX = 'cachemesh/3/'
 const MORE = '/more'
 
 const KEY_BYTES = 32
-/** People copy such a string from one window to another, so it is as short as it may be. */
+/** The length of a derived secret. People copy it by hand, so it is as short as is safe. */
 const DERIVED_BYTES = 16
 const SCRYPT: ScryptOptions = { N: 2 ** 14, r: 8, p: 1 }
 
@@ -37,8 +37,8 @@ export async function meshKeys(mesh: string, secrets: readonly Secret[]): Promis
 }
 
 /**
- * Strings for another purpose than the handshake, one for each secret, in the same order. They tell nothing about the
- * secret, and nobody can join with them.
+ * Derives one string per secret, in the same order, for a purpose other than the handshake. The strings reveal nothing
+ * about the secret, and cannot be used to join.
  */
 export async function derivedSecrets(purpose: string, mesh: string, secrets: readonly Secret[]): Promise<string[]> {
   const derive = async (secret: Secret): Promise<string> =>
@@ -47,8 +47,8 @@ export async function derivedSecrets(purpose: string, mesh: string, secrets: rea
 }
 
 /**
- * For a dialer that has other keys to try. During a rotation it is not an authentication failure if the listener does
- * not know this one.
+ * Marks a key as not the last one that the dialer will try. During a rotation the listener may lack it, and that must
+ * not count as an authentication failure.
  */
 export function withMoreToTry({ identity, psk }: MeshKey): MeshKey {
   return { identity: identity + MORE, psk }
@@ -58,7 +58,7 @@ export function isIdentityOf(identity: string, key: MeshKey): boolean {
   return identity === key.identity || identity === key.identity + MORE
 }
 
-/** True if a member of any mesh has no other key to try. False for other programs that use TLS. */
+/** True if the dialer is a member of some mesh, and has no more keys to try. False for other TLS clients. */
 export function isFinalIdentity(identity: string): boolean {
   return identity.startsWith(IDENTITY_PREFIX) && !identity.endsWith(MORE)
 }

@@ -43,8 +43,8 @@ export async function nodeNetwork(
 }
 
 /**
- * Strings that only processes with the secrets of this mesh can compute. An open mesh has no secret, and a member that is
- * alone needs none. Then the processes of this user on this host get the same strings.
+ * Derives strings that only processes with the secrets of this mesh can compute. If there is no secret, as in an open
+ * mesh or for a member that is alone, they are derived from the secret of this user on this host.
  */
 export async function secretsFor(purpose: string, settings: NetworkSettings, log: Logger): Promise<string[]> {
   return derivedSecrets(purpose, settings.name, await secretsOf({ ...settings, insecure: false }, log))
@@ -59,7 +59,9 @@ async function socketDirectoryOf(sources: readonly DiscoverySource[], log: Logge
   }
 }
 
-/** A mesh that is not open has a secret. Without one of its own, it is open to the processes of this user alone. */
+/**
+ * The configured secrets. Without any, and unless `insecure` is set, the secret that the processes of this user share.
+ */
 export async function secretsOf({ secrets, insecure }: NetworkSettings, log: Logger): Promise<readonly Secret[]> {
   return secrets.length > 0 || insecure ? secrets : [await userSecret(log)]
 }

@@ -1,8 +1,8 @@
 /**
  * The clock, randomness, async context and log of a member that runs in Node.
  *
- * Clocks, timers and `Math.random` are taken when this module loads. So the tests of an application may replace them.
- * This neither freezes its member nor makes all members choose alike.
+ * Clocks, timers and `Math.random` are captured when this module loads. An application's tests can therefore fake them
+ * without freezing its member, or making all members take the same random choices.
  */
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { randomFillSync } from 'node:crypto'
@@ -22,17 +22,19 @@ const nextTurn = setImmediate
 const nextTick = process.nextTick.bind(process)
 const nextJob = queueMicrotask
 
-/** A timer that is so late fires after a turn in which this process was blocked. */
+/** A timer that fires this late indicates that this process was blocked. */
 const LATE_MS = 50
 
-/** A longer timer gets a millisecond more. Otherwise it would often fire too early, and wake the process twice. */
+/**
+ * Timers of at least this length get an extra millisecond. Otherwise they would often fire early, and wake the process
+ * twice.
+ */
 const LONG_MS = 100
 
 /**
- * The clock of this process. Its timers do not keep the process alive; `keepAliveWhile` does that for calls under
- * way.
+ * The clock of this process. Its timers do not keep the process alive; `keepAliveWhile` does that for calls in flight.
  *
- * Not promised: that a timer is on time. A busy event loop delays it.
+ * A busy event loop can delay its timers.
  */
 export function nodeClock(): Clock {
   const defer = (fn: () => void): void => void nextTurn(fn)
@@ -49,19 +51,23 @@ function after(ms: number, fn: () => void): Cancel {
   let isCancelled = false
   let timer = arm(ms < LONG_MS ? ms : ms + 1)
 
-  // A timer above the limit would fire at once, so a long wait takes several timers. Node warns of a negative one.
+  // A delay above `TIMER_MS_MAX` would fire at once, so a long wait takes several timers. A negative one makes Node
+  // warn.
   function arm(waitMs: number) {
     return startTimer(onTimer, Math.min(Math.max(0, Math.ceil(waitMs)), TIMER_MS_MAX)).unref()
   }
 
-  // Node's timers count whole milliseconds of another clock, and may fire up to one too early by this one. The core
-  // would then find its deadline not reached, set a new timer and spin. So the rest is waited for here.
+  // Node's timers count whole milliseconds on a different clock, and may fire up to 1 ms early by this one. The core
+  // would then find its deadline not reached, set a new timer, and spin. The remainder is therefore awaited here.
   function onTimer() {
     const leftMs = dueMs - monotonicMs()
     if (leftMs > 0) timer = arm(leftMs)
     else if (leftMs > -LATE_MS) fn()
-    // Node runs timers before it reads sockets. The answer for which this timer has waited may be there already.
-    else nextTurn(() => isCancelled || fn())
+    // After a stall, read the sockets first: Node runs timers before I/O, and the awaited reply may have arrived.
+    else
+      nextTurn(() => {
+        if (!isCancelled) fn()
+      })
   }
 
   return () => {
@@ -76,9 +82,9 @@ let isExitWatched = false
 const reasonsToStay = new Set<() => boolean>()
 
 /**
- * Keeps this process alive while callers wait for a mesh, or while a disk lacks the last changes. The timers of a mesh
- * do not do that, but some calls complete only by a timer. Node would then exit with code 13 and without a message. A mesh
- * at rest keeps nothing alive.
+ * Keeps this process alive while `isBusy`: while callers wait for a mesh, or while the last changes are not on disk.
+ * The timers of a mesh are unreferenced, but some calls complete only through a timer, so Node would otherwise exit
+ * silently with code 13. An idle mesh keeps nothing alive.
  */
 export function keepAliveWhile(isBusy: () => boolean): Cancel {
   if (!isExitWatched)
@@ -127,12 +133,12 @@ export function nodeLog(): Logger {
   return { debug: () => {}, info: () => {}, warn, error: (o, message) => warn(o, message, stackOf(o)) }
 }
 
-/** The logger of an application may throw or reject. That must not stop anything, so the line goes to `nodeLog`. */
+/** Wraps the application's logger, which may throw or reject. The line then goes to `nodeLog` instead. */
 export function safeLog(log: Logger): Logger {
   let hasThrown = false
   const at = (level: keyof Logger) => (o: object, message: string) => {
     const failed = (error: unknown): void => {
-      // A broken logger throws for each line, so only its first error is told.
+      // A broken logger throws for every line, so only its first error is reported.
       if (!hasThrown) warn({ code: 'CACHEMESH_LOGGER' }, `the logger of the option log has thrown: ${errorText(error)}`)
       hasThrown = true
       nodeLog()[level](o, message)
@@ -173,11 +179,11 @@ function codeOf(o: object): string | undefined {
 
 const float = Math.random
 
-/** Random words of the system. A call for each of them would take a microsecond. */
+/** A buffer of secure random words, because fetching each one separately would take a microsecond. */
 const words = new Uint32Array(1_024)
 let wordsUsed = words.length
 
-/** Like `Math.random`, but nobody can compute it from earlier numbers, which an application may publish. */
+/** Like `Math.random`, but not predictable from earlier numbers, which an application may publish. */
 function secretFloat(): number {
   if (wordsUsed === words.length) {
     randomFillSync(words)
@@ -195,7 +201,7 @@ const platformRandom: Random = {
   fork: () => platformRandom
 }
 
-/** Randomness from the platform. Not promised: that it can be replayed, or that nobody can guess a `float`. */
+/** Randomness from the platform. It cannot be replayed, and `float` is not cryptographically secure. */
 export function nodeRandom(): Random {
   return platformRandom
 }
@@ -205,13 +211,15 @@ export function turn(): Promise<void> {
   return new Promise(resolve => nextTurn(resolve))
 }
 
-/** So often, the simulator lets the event loop turn. Otherwise nothing else in this process would go on. */
+/**
+ * Every this many drains, the simulator yields to the event loop, so that it does not starve the rest of the process.
+ */
 const TURN_EVERY = 256
 let drains = 0
 
 /**
- * Resolves when all promise jobs that are due have run. The simulator waits for it after each of its steps. Node runs a
- * tick from a promise job after all others, and that is much faster than a turn of the event loop.
+ * Resolves when the microtask queue is empty. The simulator awaits it after each step. A `nextTick` that is scheduled
+ * from a microtask runs after all other microtasks, and is much faster than a turn of the event loop.
  */
 export function drained(): Promise<void> {
   if (++drains % TURN_EVERY === 0) return turn()

@@ -1,15 +1,15 @@
 /**
  * Discovery by a DNS name with the addresses of all members, like that of a headless service in Kubernetes.
  *
- * It asks the name servers directly. The lookup of the C library knows no SRV records, cannot be cancelled, and blocks
- * a thread of the pool. But that lookup also applies the search list, so this file reads and applies it too. Otherwise
- * `shop.svc` would work for everything in a Kubernetes cluster except for the mesh.
+ * It queries the name servers directly, because `getaddrinfo` does not support SRV records, cannot be cancelled, and
+ * blocks a thread of the pool. Direct queries ignore the search list, so this file applies it itself. Otherwise
+ * `shop.svc` would work for everything in a Kubernetes cluster except the mesh.
  *
  * - A name that does not exist is an empty answer: no member is ready yet. After a minute there is a warning, because
  *   the name may be misspelt.
- * - If the name servers fail, `find` fails too: nobody knows whether others are there.
+ * - If the name servers fail, `find` fails too, because it is then unknown whether other members exist.
  *
- * Not promised:
+ * Not supported:
  * - Names from the hosts file.
  * - Answers that take more than a second. By then, the second try has replaced the first.
  * - Weights and priorities of SRV records. Every member is to be found, and none is preferred.
@@ -34,7 +34,7 @@ const NAME_CHARACTERS_MAX = 253
 const TRIES = 2
 const TRY_MS = 500
 const AAAA_LATE_MS = 100
-/** By then, DNS should name this member at least. */
+/** An empty answer causes a warning after this time, by when DNS should list at least this member. */
 const EMPTY_MS_MAX = 60_000
 
 const DNS_NAME = /^[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*\.?$/
@@ -111,7 +111,7 @@ const machine: DnsSystem = {
   }
 }
 
-/** Asks for the full names one after the other. The first name with records is the answer. */
+/** Queries the fully qualified names in turn, and returns the records of the first that has any. */
 async function findAddresses(
   name: string,
   port: number,
@@ -156,14 +156,15 @@ async function ipAddresses(servers: NameServers, name: string, port: number): Pr
   const answers = await Promise.allSettled([emptyIfNone(ipv4), Promise.race([ipv6, emptyIfLate(ipv6, ipv4)])])
   const found = answers.flatMap(answer => (answer.status === 'fulfilled' ? answer.value : []))
   const failed = answers.find(answer => answer.status === 'rejected')
-  // Some name servers fail for every AAAA question. Their A records are still good.
+  // Some name servers fail every AAAA query, although their A records are valid.
   if (found.length === 0 && failed !== undefined) throw failed.reason
   return found.map(ip => formatAddress(ip, port))
 }
 
 /**
- * Some name servers drop AAAA questions, and each name of the search list would use up most of the time. So AAAA gets
- * only a moment if the A question shows that the name does not exist. If it has found members, AAAA gets a second try.
+ * Bounds the wait for an AAAA query. Some name servers drop these, and each name of the search list would then use up
+ * most of the time. If the A query shows that the name does not exist, AAAA gets only a moment longer. If it has found
+ * members, AAAA gets time for a second try.
  */
 async function emptyIfLate(ipv6: Promise<string[]>, ipv4: Promise<string[]>): Promise<string[]> {
   const [answer] = await Promise.allSettled([ipv4])

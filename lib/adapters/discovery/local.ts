@@ -2,10 +2,11 @@
  * Discovery for members on one host. They share a directory with one small file per member, which contains its
  * addresses.
  *
- * - A member writes its file under another name and then renames it. So nobody reads half a file.
- * - It touches its file every few seconds. So the file of a crashed member grows old.
+ * - A member writes its file under a temporary name and then renames it, so that nobody reads a partial file.
+ * - It touches its file every few seconds, so an old file indicates a crashed member.
  * - Each search removes old files, and files whose process has exited.
- * - A file keeps its contents. So a search only checks the age of a known file, and only if it may have grown old.
+ * - The contents of a file never change, so a search checks only the age of a known file, and only if it may have
+ *   expired.
  * - A member may have slept for so long that others removed its file. It then writes the file again.
  * - The last member that leaves removes the directory of the mesh.
  * - Members connect by socket files in the same place (`socket-file.ts`). A file without its process is removed too.
@@ -20,8 +21,8 @@
  * that it is counted and logged. An unreadable file of another member is an error only if the search finds no address
  * at all.
  *
- * Two applications with the same mesh name would mix their values without any warning. So a member that knows its `project`
- * writes it into its file, and warns once if it finds a member of another one.
+ * Two applications with the same mesh name would silently mix their values. A member that has a `project` therefore
+ * writes it into its file, and warns once if it finds a member of another project.
  *
  * Not promised: that a file is up to date. Members of hosts or containers without a common directory do not find each
  * other.
@@ -41,7 +42,7 @@ import { oneAtATime, repeat } from './repeated-work.ts'
 const REFRESH_MS = 5_000
 const STALE_MS = 60_000
 
-/** The most bytes that are read of a file. A member writes far fewer. */
+/** Maximum number of bytes that are read from a file. A member writes far fewer. */
 const FILE_BYTES_MAX = 16 * 1024
 const FILES_MAX = 1_024
 /** The number of files that are read at once. Each step of a single read would wake the process. */
@@ -104,7 +105,7 @@ export function localSource(o: LocalOptions, refreshMs: number): DiscoverySource
   return {
     name: 'local',
     async socketDirectory() {
-      // Without users, as on Windows, a directory does not tell who has put a file there.
+      // Without user ids, as on Windows, there is no way to check who can put a file into the directory.
       if (process.getuid === undefined) return undefined
       const root = o.dir ?? (await userDirectory())
       await makePrivateDirectory(root, WRITABLE_BY_GROUP)
@@ -190,7 +191,7 @@ async function writeMember(path: string, member: Member, triesLeft = 3): Promise
   }
 }
 
-/** `known`: the files that were read before, by name. It is brought up to date. */
+/** `known` caches the files that were read before, by name, and is updated in place. */
 async function readMembers(
   dir: string,
   self: PeerId,
@@ -251,13 +252,16 @@ async function readMember(path: string, onUnreadable: (error: Error) => void): P
   // A newer version of this package may write files that this one does not understand. They are removed only if old.
   if (!isStale(touchedMs) && !hasEnded) return member === undefined ? [] : [{ member, touchedMs }]
   await remove(path)
-  // A process of this host that has only slept writes its file again. It still listens on its socket file.
+  // A process of this host that was only paused will write its file again, and still listens on its socket file.
   if (member !== undefined && (hasEnded || !isPidValidHere(member)))
     await removeSockets(dirname(dirname(path)), member, touchedMs)
   return []
 }
 
-/** Removes the socket files of a member that has exited. A younger one belongs to the next member at that address. */
+/**
+ * Removes the socket files of a member that has exited. Newer ones are kept: they belong to its successor at that
+ * address.
+ */
 async function removeSockets(root: string, { addresses, host }: Member, touchedMs: number): Promise<void> {
   for (const address of addresses) {
     const path = socketPath(root, address, host)

@@ -1,6 +1,6 @@
 /**
- * The check of the options of a source. With a misspelt option, a member would look in another place without any
- * warning.
+ * Rejects unknown options of a discovery source. With a misspelt option, a member would silently look in the wrong
+ * place.
  */
 import { MeshError, refuse } from '../../base/errors.ts'
 

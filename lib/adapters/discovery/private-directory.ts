@@ -20,9 +20,9 @@ const SOCKET_PATH_BYTES_MAX = 103
 const TRIES_MAX = 10
 
 /**
- * The directory that all processes of this user share. Its name can be guessed, so another user may have taken it to keep
- * the processes apart. Then they use the next name that is free. They stay there when the first name is free again,
- * because some of them still run.
+ * The directory that all processes of this user share. Its name is predictable, so another user may have taken it to
+ * keep these processes apart. They then use the next free name, and keep using it when the first is free again, because
+ * some of them are still running there.
  */
 export async function userDirectory(triesLeft = TRIES_MAX): Promise<string> {
   try {
@@ -47,7 +47,10 @@ async function findOrMake(name: string): Promise<string> {
   return join(tmpdir(), free)
 }
 
-/** Makes a directory for this user alone. If it exists, checks that it is one and no link to another place. */
+/**
+ * Creates a directory for this user alone. If the path exists, checks that it is such a directory, and not a symbolic
+ * link.
+ */
 export async function makePrivateDirectory(path: string, forbiddenMode = WRITABLE_BY_OTHERS): Promise<void> {
   await makeFolder(path)
   const problem = await problemOf(path, forbiddenMode)

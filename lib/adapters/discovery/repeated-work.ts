@@ -1,15 +1,15 @@
 /**
- * Work that a process repeats in a directory for as long as it lives.
+ * Serializes the periodic file operations of a process in a directory.
  *
- * On a disk that hangs, each call keeps one of Node's four threads. The application needs them for its files, host
- * names, hashes and compression. So calls must not pile up.
+ * On a disk that hangs, each call blocks one of the four threads in Node's pool, which the application needs for files,
+ * DNS, hashes and compression. Calls must therefore not pile up.
  */
 import { clearInterval, setInterval } from 'node:timers'
 
-/** The end of the latest work in each directory. */
+/** For each directory, the promise of the last queued work. */
 const lastWork = new Map<string, Promise<unknown>>()
 
-/** The work waits for earlier work in this directory. Each caller has at most one piece of work here. */
+/** Runs `work` after all earlier work in this directory. Each caller queues at most one piece of work. */
 export function oneAtATime<T>(dir: string, work: () => Promise<T>): Promise<T> {
   const result = (lastWork.get(dir) ?? Promise.resolve()).then(work)
   lastWork.set(dir, Promise.allSettled([result]))

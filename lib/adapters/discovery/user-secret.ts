@@ -1,9 +1,9 @@
 /**
- * One secret for all members of a user on a host, made without configuration. It is a file that only this user can read.
- * So other users can reach the port of a member, and cannot join.
+ * The default secret, which all members of one user on a host share without configuration. It is kept in a file that
+ * only this user can read, so other users can reach the port of a member, but cannot join.
  *
- * The first member makes the file. It writes the whole secret under another name, and then links it to the right one. So
- * nobody reads half a secret, and of several first members only one succeeds.
+ * The first member creates the file. It writes the secret under a temporary name and then links it into place, so
+ * nobody reads a partial secret, and only one of several concurrent members succeeds.
  */
 import { randomBytes } from 'node:crypto'
 import { constants } from 'node:fs'
@@ -46,8 +46,8 @@ export async function sharedSecret(dir: string): Promise<string> {
 }
 
 /**
- * Keeps the file young, because systems clean their temporary directory. If it is missing all the same, writes it again.
- * Otherwise the next process would make another secret, and find nobody.
+ * Touches the file, because systems remove old files from their temporary directory, and rewrites it if it is missing.
+ * Otherwise the next process would create a different secret, and be unable to join.
  */
 export async function refreshSecret(dir: string, secret: string): Promise<void> {
   // The directory may be gone too, and another user may have taken its name.
@@ -60,7 +60,10 @@ export async function refreshSecret(dir: string, secret: string): Promise<void> 
   await utimes(path, now, now)
 }
 
-/** The work of the timer. It goes on after an error, which may pass, and warns once until it has succeeded again. */
+/**
+ * Returns the periodic refresh. Errors may be transient, so it keeps running, and warns only once until the next
+ * success.
+ */
 export function secretRefresher(dir: string, secret: string, log: Logger): () => Promise<void> {
   let hasWarned = false
   return async () => {

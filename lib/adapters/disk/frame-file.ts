@@ -1,13 +1,13 @@
 /**
- * One file with frames.
+ * An append-only file of checksummed frames.
  *
  *     file    "CMESH" · format u8 · frames
  *     frame   mark u32 · length u32 · CRC-32 of bytes and syncs u32 · syncs u32 · bytes
  *
- * `syncs` counts the syncs before the frame. A process that is killed, or a machine that loses its power, leaves a part of
- * the last frames. That is normal, and reading ends there. But if a later frame says that two more syncs have
- * completed, the damaged one had been on the disk. Then the disk has lost something in the middle, and an old value
- * could come back.
+ * A killed process or a power loss can leave a torn frame at the end. That is normal, and reading stops there. Damage
+ * in the middle is not: later changes would be lost, and an old value could come back. To distinguish the two, each
+ * frame records in `syncs` how many syncs had completed before it. If a frame after the damage is two syncs ahead of
+ * the last intact one, the damaged frame had been synced, and the file is corrupt.
  */
 import { fsync } from 'node:fs'
 import { type FileHandle, open } from 'node:fs/promises'
@@ -54,7 +54,7 @@ export class FrameFile {
     header.writeUInt32LE(this.syncs, 12)
     header.writeUInt32LE(crc32(header.subarray(12), crc32(frame)), 8)
     const { bytesWritten } = await this.#handle.writev([header, frame])
-    // A full disk takes a part. It refuses the rest, and says why.
+    // On a full disk the write is short. Writing the rest raises the actual error.
     if (bytesWritten < header.length + frame.length)
       await this.#handle.writeFile(Buffer.concat([header, frame]).subarray(bytesWritten))
   }
@@ -70,8 +70,8 @@ export class FrameFile {
 }
 
 /**
- * Yarn's Plug'n'Play replaces all file handles by its own, which cannot sync. Only there the descriptor is used, because
- * the permission model of Node 20 forbids that.
+ * Syncs a file. Yarn's Plug'n'Play replaces file handles with its own, which cannot sync, so there the descriptor is
+ * used. It is not used elsewhere, because the permission model of Node 20 forbids that.
  */
 export function syncHandle(handle: FileHandle, method: 'sync' | 'datasync'): Promise<void> {
   return process.versions.pnp === undefined ? handle[method]() : promisify(fsync)(handle.fd)
@@ -90,8 +90,8 @@ export async function isFrameFile(path: string): Promise<boolean> {
 }
 
 /**
- * The frames up to the first damaged one. Throws if that one had been on the disk. A frame is valid until the next one is
- * asked for, because all of them are read into the same memory.
+ * Yields the frames up to the first damaged one, and throws if that one had been synced. All frames are read into the
+ * same buffer, so each is valid only until the next is requested.
  */
 export async function* framesOf(path: string): AsyncIterable<Uint8Array> {
   const handle = await open(path)
@@ -144,7 +144,7 @@ function frameAt(bytes: Buffer, at: number): Frame | 'damaged' | undefined {
   return { bytes: frame, syncs: bytes.readUInt32LE(at + 12), end }
 }
 
-/** Looks for a frame behind the damaged one that proves that it had been on the disk. */
+/** Throws if a frame after the damaged one proves that the damaged one had been synced. */
 async function checkEnd(handle: FileHandle, from: number, syncs: number): Promise<void> {
   const mark = Buffer.alloc(4)
   mark.writeUInt32LE(MARK)

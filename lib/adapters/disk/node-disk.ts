@@ -1,17 +1,18 @@
 /**
- * The files of this process on a real disk.
+ * Implements the `Disk` port: keeps the log files of this process, and takes over those of a process that has exited.
  *
  *     FOLDER/MESH/OWNER/00000001.log …
  *
- * OWNER names the machine and the process. A process that starts renames the folder of one that has exited, and only one
- * process can win that. So all processes of a host may use the same FOLDER, and a copied one brings no member to another
- * member's files.
+ * OWNER identifies the machine and the process. A starting process claims the folder of an exited one by renaming it,
+ * which only one process can do. All processes of a host can therefore share a FOLDER, and even in a copied FOLDER no
+ * two members use the same files.
  *
- * A process has exited if it has said so, or if no process has its id. Ids are given again, so on Linux its start time must
- * fit too. Processes of other containers have ids of their own, so there the files tell: a running process writes each
- * second. After a longer silence they tell here too. A process that was paused loses its files, and begins again.
+ * An owner has exited if it has left the file `COMPLETE`, or if no process has its pid. Pids are reused, so on Linux
+ * the start time must match too. The pids of other containers cannot be checked, so there the age of the files decides:
+ * a running process writes every second. After a longer silence, the age also decides within this container. A process
+ * that was only paused then loses its files, and starts new ones.
  *
- * All folders belong to this user. Another user could plant values in his own ones.
+ * All folders must belong to this user or root, because another user could plant values in a folder of their own.
  */
 import { readFileSync } from 'node:fs'
 import { lstat, open, readdir, readFile, rename, rm, stat, statfs, utimes, writeFile } from 'node:fs/promises'
@@ -23,17 +24,19 @@ import { isRunning, pidNamespace } from '../environment.ts'
 import { makeFolder } from '../make-folder.ts'
 import { FrameFile, framesOf, isFrameFile, syncHandle } from './frame-file.ts'
 
-/** A process of another container has exited if it has written nothing for so long. */
+/** A process in another container counts as exited after this time without a write. */
 const SILENT_MS = 3_000
-/** The same if a process of this container has its id. That one may only be frozen, or busy with its start. */
+/** The same for a process in this container whose pid is still in use. It may only be frozen, or busy starting. */
 const FROZEN_MS = 60_000
 const LOOK_EVERY_MS = 250
 const SET_ASIDE = 'set-aside'
-/** People have this time to look into files that were set aside. */
+/** How long files that were set aside are kept for inspection. */
 const SET_ASIDE_MS = 24 * 3_600_000
-/** The process has written everything and has exited. This file has the size of all others, so a later cut shows. */
+/** The file that marks a clean exit. It holds the total size of the logs, so that a later truncation is detected. */
 const COMPLETE = 'complete'
-/** A process that reads these files tells other containers so. */
+/**
+ * While a process reads files that it has taken over, it touches their folder, so that other containers see it in use.
+ */
 const TOUCH_EVERY_MS = 1_000
 const FILE_MODE = 0o600
 
@@ -48,7 +51,7 @@ interface Left {
   /** The time since the last write. */
   readonly silentMs: number
   readonly isComplete: boolean
-  /** The size of the files when their process exited. 0 if it has not told that. */
+  /** The size of the files when their process exited, or 0 if it did not exit cleanly. */
   readonly writtenBytes: number
 }
 
@@ -57,7 +60,10 @@ class NodeDisk implements Disk {
   readonly #own: string
   #file: FrameFile | undefined
   #number = 0
-  /** The files of this process, the oldest first. Listing them needs a file descriptor, and none may be free. */
+  /**
+   * The files of this process, oldest first. Kept in memory, because listing them needs a file descriptor, and none may
+   * be free.
+   */
   #paths: string[] = []
 
   constructor(folder: string, pid: number) {
@@ -73,7 +79,8 @@ class NodeDisk implements Disk {
       for (const one of left) {
         const isFree = hasEnded(one)
         if (isFree && (await this.#takeOver(one))) return this.#frames(one)
-        // Its process may just have been killed. Older files may be left from a deploy, and would bring old values back.
+        // Its owner may just have been killed, so wait. Older folders may be left from a deploy, and would restore old
+        // values.
         if (!isFree && waitedMs < waitMs && isSilentElsewhere(one, waitedMs)) break
       }
       const isUnclear = left.some(({ name }) => placeOf(name) !== PLACE)
@@ -118,7 +125,7 @@ class NodeDisk implements Disk {
     const file = this.#file
     this.#file = undefined
     const paths = this.#paths.splice(0)
-    // A full disk may say only now that it has not taken the last bytes.
+    // A full disk may report a failed write only on close. The file is being discarded anyway.
     await file?.close().catch(() => {})
     if (setAside) return rename(this.#own, `${this.#own}.${SET_ASIDE}`)
     for (const path of paths) await rm(path, { recursive: true, force: true })
@@ -158,7 +165,8 @@ class NodeDisk implements Disk {
   async #makeFolder(): Promise<void> {
     const parent = dirname(this.folder)
     await makeFolder(parent)
-    // Its owner could bring an old folder back. But root often works in a folder of somebody else, as in a container.
+    // The owner of the parent could restore an old folder. Root is exempt: in containers it often uses another user's
+    // folder.
     if (process.getuid?.() !== 0) await checkOwner(parent)
     await makeFolder(this.folder)
     await checkOwner(this.folder)
@@ -166,7 +174,7 @@ class NodeDisk implements Disk {
 
   /** The folders of other processes, the one with the latest file first. */
   async #left(): Promise<Left[]> {
-    // The owner of the folder around it may have put a link in its place since the start.
+    // Check again, because the owner of the parent may have replaced the folder with a link since the start.
     await checkOwner(this.folder)
     const names = (await readdir(this.folder)).filter(name => OWNER.test(name))
     const left = await Promise.all(names.map(name => lookAt(this.folder, name)))
@@ -227,39 +235,40 @@ class NodeDisk implements Disk {
 
 /** PLACE.pid.start-random, and perhaps SET_ASIDE. */
 const OWNER = /^(.+)\.(\d+)\.(?:(\d+)?-)?[0-9a-z]+(\.set-aside)?$/
-/** Process ids are unique within it. */
+/** The host and the pid namespace, within which pids are unique. */
 const PLACE = encodeURIComponent(`${hostname()}.${pidNamespace()}`)
 
 function placeOf(name: string): string | undefined {
   return OWNER.exec(name)?.[1]
 }
 
-/** A process of another container has these files, and has written nothing in this time. */
+/** True if the folder belongs to a process in another container that has written nothing for `ms`. */
 function isSilentElsewhere({ name, silentMs }: Left, ms: number): boolean {
   return placeOf(name) !== PLACE && !name.endsWith(SET_ASIDE) && silentMs > ms
 }
 
 function hasEnded({ name, silentMs, isComplete }: Left): boolean {
   if (name.endsWith(SET_ASIDE)) return false
-  // After a start of the machine, another program may have the process id.
+  // After a reboot, the pid may belong to another program.
   if (isComplete || silentMs > Math.min(FROZEN_MS, uptime() * 1_000)) return true
   if (placeOf(name) !== PLACE) return silentMs > SILENT_MS
   const [, , id, start] = OWNER.exec(name) ?? []
   const pid = Number(id)
   if (start !== undefined && start !== (startOf(pid) ?? start)) return true
-  // A container gives the same ids again. Another thread of this process may have files too.
+  // A restarted container reuses pids, so this pid may be a predecessor's. It may also be another thread of this
+  // process.
   return pid === process.pid ? silentMs > process.uptime() * 1_000 : !isRunning(pid)
 }
 
 /**
- * When the process or thread began, in ticks since the start of the machine. Undefined if the system does not tell. A
- * zombie gets `'ended'`, which equals no time.
+ * The start time of a process or thread, in ticks since boot. Undefined if it is not available. For a zombie it is
+ * `'ended'`, which matches no start time.
  */
 function startOf(pid: number): string | undefined {
   try {
-    // It is the 20th field behind the name, which may have any characters.
+    // The start time is the 20th field after the name, which may contain any characters.
     const [, state, start] = /^.*\) (\S)(?: \S+){18} (\d+)/s.exec(readFileSync(`/proc/${pid}/stat`, 'latin1')) ?? []
-    // A killed process keeps its id until its parent asks for it, and in a container that may never happen.
+    // A killed process keeps its pid until its parent reaps it, and in a container that may never happen.
     return state === 'Z' ? 'ended' : start
   } catch {
     // The process has exited, or the system is not Linux.
@@ -307,7 +316,7 @@ async function checkOwner(path: string): Promise<void> {
     )
 }
 
-/** Otherwise a loss of power might take a new file as a whole. */
+/** Syncs the directory entries, without which a power loss could lose a whole new file. */
 async function syncFolder(path: string): Promise<void> {
   if (process.platform === 'win32') return
   const handle = await open(path)

@@ -1,9 +1,9 @@
 /**
- * Frames over one lane of the muxer. Each frame is sent behind its length in four bytes, big-endian.
+ * Length-prefixed framing over one lane of the muxer. Each frame is preceded by its length in four bytes, big-endian.
  *
- * A stream keeps the order of bytes but not their division. The bytes of one `send` may arrive in many pieces, and
- * those of many sends in one. A frame belongs to the receiver. It may be a view of larger memory, so a receiver copies
- * the parts that it stores for long.
+ * A stream preserves the order of bytes, but not their boundaries: one `send` may arrive in many pieces, and many sends
+ * in one. A delivered frame belongs to the receiver. It may be a view of a larger buffer, so the receiver should copy
+ * any part that it keeps for long.
  *
  * `onEnd` reports the end of the stream once. The stream ends when it closes here, when the peer closes its half, or
  * when the peer breaks the rules. `onEnd` does not follow a call of `abort`.
@@ -18,8 +18,8 @@ export interface FrameStreamEvents {
   onFrame(frame: Uint8Array): void
   onEnd(reason: string): void
   /**
-   * Capacity is available again after `send` has refused a frame. This may come from inside another call, so it must
-   * only take note.
+   * Called when there is capacity again after `send` has refused a frame. It may be called from inside another call, so
+   * it should only record the fact.
    */
   onDrain(): void
 }
@@ -55,7 +55,7 @@ export class FrameStream {
     this.#stream = stream
     this.#events = events
     this.#reader = new FrameReader(frameBytesMax, frame => this.#events?.onFrame(frame))
-    // This event brings the bytes that came before there was a frame stream.
+    // This event delivers the bytes that arrived before this frame stream existed.
     stream.addEventListener('message', event => {
       for (const piece of event.data instanceof Uint8Array ? [event.data] : event.data) this.#onBytes(piece)
     })
@@ -141,7 +141,7 @@ export class FrameReader {
     return true
   }
 
-  /** Returns the place behind the bytes that it has read. */
+  /** Returns the offset after the bytes that it has read. */
   #readHeader(piece: Uint8Array, from: number): number {
     let at = from
     if (this.#headerBytes === 0) this.#frameBytes = 0

@@ -1,5 +1,5 @@
 /**
- * The handshake that decides who may join. It is finished before libp2p hears of a connection.
+ * The handshake that authenticates a peer. It completes before the connection is passed to libp2p.
  *
  *     dialer                                                   listener
  *     ── TLS 1.3 hello: identity of the key, proof of the key ──▶  unknown: refused, and nothing else was computed
@@ -7,13 +7,13 @@
  *     ── public key, signature over (role, public key, exporter) ─▶
  *     ◀─ the same from the listener ─────────────────────────────
  *
- * - The secret is part of the keys. So an unauthenticated peer gets no answer to test guesses against. X25519 keeps recorded traffic
- *   secret, even if the secret leaks later.
- * - The exporter is a number that only the two ends of this very connection know. So the signature cannot be used on
- *   another connection: a member in between cannot pass for one of the others.
- * - The role is signed too. So nobody gets back his own signature.
- * - A proof is padded. So a path that drops only large packets (a wrong MTU) makes no connection, and gets a relay.
- *   Otherwise each dial would succeed, and each link would hang.
+ * - The keys are derived from the secret, so an unauthenticated peer gets no reply to test guesses against. X25519
+ *   provides forward secrecy: recorded traffic stays secret even if the secret leaks later.
+ * - The exporter is a value that is unique to this connection, and known only to its two ends. It binds the signature
+ *   to the connection, so a member in the middle cannot impersonate either end.
+ * - The role is signed too, which prevents a signature from being reflected to its sender.
+ * - Proofs are padded, so that the handshake fails on a path that drops only large packets (a wrong MTU), and the link
+ *   is relayed instead. Otherwise every dial would succeed, and every link would hang.
  * - There are no certificates. A listener that shows one instead of the key is refused.
  * - During a rotation there are several keys. The listener finds the right one by its identity, and the dialer tries one
  *   after the other.
@@ -162,7 +162,10 @@ export async function exchangeProofs(
   }
 }
 
-/** Reads exactly so many bytes. A `read` with a size would make a `readable` event of each incomplete one at once. */
+/**
+ * Reads exactly `bytes` bytes. `socket.read(size)` is avoided, because each incomplete one would at once emit
+ * `readable` again.
+ */
 export async function read(socket: Duplex, bytes: number): Promise<Buffer> {
   let received: Buffer = Buffer.alloc(0)
   const isWhole = (): boolean => {

@@ -1,19 +1,19 @@
 /**
- * Links: at most one for each peer, agreed on by both sides. A link is one connection, and uses its two lanes.
+ * Agrees with each peer on a single link. A link is one connection with its two lanes.
  *
- * Both sides may dial, and each new connection is a candidate. The member with the smaller id offers the candidates, one
- * after the other, and says each time whether it has a link. The peer refuses only if both have one:
+ * Both sides may dial, and each new connection is a candidate. The member with the smaller id offers the candidates one
+ * at a time, and states in each offer whether it already has a link. The peer refuses only if both have one:
  *
  *     smaller id                                larger id
  *     offer: "I have a link"   ───────────────▶ it has one too: refuse
  *     demand: "I have none"    ───────────────▶ otherwise: accept, and the link is up
  *     on accept, the link is up ◀──────────────
  *
- * So two dials at the same time make one link. And a peer that has seen its link close replaces it, even if it looks alive
- * at the other end. A relayed link counts as none if the candidate is direct.
+ * Simultaneous dials therefore result in one link, and a member that has seen its link close can replace it even if it
+ * still looks alive at the other end. A relayed link does not count if the candidate is direct.
  *
- * One race is left. An offer that was given up may arrive after a later one. So offers are numbered, and a link does not
- * give way to a lower number.
+ * An abandoned offer may still arrive after a later one. Offers are therefore numbered, and a link is never replaced by
+ * an offer with a lower number.
  *
  * A link closes when one of its lanes closes, even without an error. Its connection is closed then, and so is each refused
  * one.
@@ -82,7 +82,7 @@ const ADDRESSES_MAX = 8
 export class Libp2pLinks {
   readonly #host: LinkHost
   readonly #links = new Map<PeerId, Link>()
-  /** In the order in which they came. Their deadline and libp2p's limit for connections bound them. */
+  /** In order of arrival. Their number is bounded by their deadline and by libp2p's connection limit. */
   readonly #candidates = new Map<Connection, Candidate>()
   #offerCount = 0
 
@@ -129,7 +129,10 @@ export class Libp2pLinks {
     this.#offerNext(id)
   }
 
-  /** Resolves once there is a link to the peer of this connection. It may be another connection, but no longer way. */
+  /**
+   * Resolves once there is a link to the peer of this connection. It may use another connection, but not a relayed one
+   * if this one is direct.
+   */
   async join(connection: Connection): Promise<void> {
     const { stopped } = this.#host
     const candidate = this.#candidates.get(connection)
@@ -141,7 +144,7 @@ export class Libp2pLinks {
 
   /** Closes the link to a peer, and all its candidates. */
   close(id: PeerId, reason: string): void {
-    // The last one comes first, so that none of them is offered meanwhile.
+    // In reverse order, so that failing one does not cause the next to be offered.
     for (const candidate of this.#candidatesOf(id).reverse()) this.#fail(candidate, reason)
     const link = this.#links.get(id)
     if (link !== undefined) this.#end(link, reason)
@@ -185,7 +188,7 @@ export class Libp2pLinks {
     return !isLate && (kind === 'demand' || !this.#hasLinkLike(connection))
   }
 
-  /** True if the peer of this connection has a link, and the connection is no shorter way to it. */
+  /** True if the peer already has a link that is at least as direct as this connection. */
   #hasLinkLike(connection: Connection): boolean {
     const link = this.#links.get(connection.remotePeer.toString())
     return link !== undefined && (relayOf(link.connection) === undefined || relayOf(connection) !== undefined)
@@ -260,9 +263,9 @@ function greet({ data }: Candidate, greeting: Greeting): void {
 }
 
 /**
- * The peer closes the link with its first lane, so both lanes are sent before. The peer then closes the connection. A
- * socket that closed here while the peer still sends would be reset, and the peer would lose the bytes that it has not
- * read.
+ * Closes a link gracefully. The peer drops the link as soon as one lane closes, so the bulk lane is flushed first.
+ * Closing the connection is left to the peer: a socket that closed here while the peer was still sending would be
+ * reset, and the peer would lose its unread bytes.
  */
 async function flushAndClose(connection: Connection, signal: AbortSignal): Promise<void> {
   const { data, bulk } = lanesOf(connection)

@@ -1,22 +1,22 @@
 /**
  * The muxer: many streams on one connection, in place of yamux.
  *
- * A frame of a link needs a head in front of it and a place in a queue. But yamux and libp2p's streams cost three
- * queues, three events and twenty small objects for each frame. They also answer each frame with a window update, which
- * is encrypted and written by itself. Here a frame with nothing before it goes from `write` to the socket in one copy.
- * A received frame goes from the socket to its reader as a view, without an event. The other protocols of libp2p send
- * the same way, and receive by the events of libp2p's own streams.
+ * A frame of a link needs only a head and a place in a queue, but yamux and libp2p's streams cost three queues, three
+ * events and twenty small objects per frame. They also answer each frame with a window update, which is encrypted and
+ * written separately. Here, if nothing is queued, a frame goes from `write` to the socket with one copy, and a received
+ * frame reaches its reader as a view, without an event. libp2p's own protocols send in the same way, but receive
+ * through the usual stream events.
  *
  * Lanes: streams 0 and 1 are open from the beginning, and carry the frames of the link. So a link negotiates nothing.
  *
- * Turns: when the socket is full, streams with bytes to send wait in a row. Each time the socket has space, the first
- * one sends one piece and goes to the end of the row. So a small frame waits for the bytes in the socket
- * (`WIRE_BYTES_MAX`) and for one piece of each other stream. It does not wait for a whole large value.
+ * Turns: when the socket is full, the streams with bytes to send are served round-robin, one piece per turn. A small
+ * frame therefore waits for the bytes in the socket (`WIRE_BYTES_MAX`) and for one piece of each other stream, but
+ * never for a whole large value.
  *
- * Credit: a stream may send `WINDOW_BYTES` more than its reader has consumed. This limits the bytes that wait for a
- * paused reader. It also limits how much of a large value stands before a small frame in the buffers of the kernel. A
- * reader gives credit back with its next piece, and alone only for half a window. A peer that sends more than its
- * credit, or breaks another rule, loses its connection.
+ * Credit: a stream may be `WINDOW_BYTES` ahead of what its reader has consumed. This limits the bytes that are buffered
+ * for a paused reader, and how much of a large value can be ahead of a small frame in the kernel's buffers. A reader
+ * piggybacks credit on its next piece, and sends it separately only once it amounts to half a window. A peer that
+ * exceeds its credit, or breaks another rule, is disconnected.
  *
  * Tried and rejected:
  * - Windows of 256 KiB. A large value arrives half as fast.
@@ -62,7 +62,7 @@ interface MuxStreamInit extends AbstractStreamInit {
 
 /** The streams of one connection, and their turns. */
 class MeshMuxer extends AbstractStreamMuxer<MuxStream> {
-  /** Hears of all received bytes before their streams do. */
+  /** Called with the size of all received bytes, before they are passed to their streams. */
   onReceived: ((count: number) => void) | undefined
   readonly wire: Wire
   readonly #streams = new Map<number, MuxStream>()
@@ -109,7 +109,7 @@ class MeshMuxer extends AbstractStreamMuxer<MuxStream> {
     this.wire.write(head)
   }
 
-  /** Puts a stream at the end of the row. Its `takeTurn` is called when the socket has space for it. */
+  /** Queues a stream for a turn. Its `takeTurn` is called when the socket has space for it. */
   requestTurn(stream: MuxStream): void {
     this.#waiting.add(stream)
   }
@@ -355,7 +355,7 @@ export const HEAD_BYTES = 9
 const KINDS = ['open', 'data', 'credit', 'fin', 'reset'] as const
 export type MuxKind = (typeof KINDS)[number]
 
-/** The most bytes after one head. So frames of other streams find a gap. */
+/** Maximum number of bytes after one head, so that the frames of other streams can be interleaved. */
 export const PIECE_BYTES_MAX = 64 * 1024
 
 /** From this amount on, credit for the peer goes with the next piece. That saves a write and a wakeup of the peer. */
@@ -374,7 +374,7 @@ export function writeHead(to: Buffer, kind: MuxKind, stream: number, number: num
 export interface MuxEvents {
   /** Returns false if the peer breaks the rules. */
   onHead(kind: MuxKind, stream: number, number: number): boolean
-  /** Brings bytes of the stream that the last `data` head named. */
+  /** Delivers bytes of the stream that the last `data` head named. */
   onBytes(stream: number, bytes: Uint8Array): void
 }
 

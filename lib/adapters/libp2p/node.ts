@@ -5,7 +5,7 @@
  * Most settings here switch off a defence against untrusted peers, because such a defence would cut the mesh into
  * pieces. The handshake keeps unauthenticated peers out earlier.
  *
- * The node has no transport, so it neither dials nor listens. It gets sockets whose handshake is over.
+ * The node has no transport, so it neither dials nor listens. It is given sockets that have completed the handshake.
  */
 import './polyfill.ts'
 import { type GossipSub, gossipsub, multicodec } from '@libp2p/gossipsub'
@@ -65,11 +65,12 @@ const GOSSIP = {
   Dhi: 0,
   Dout: 0,
   Dscore: 0,
-  // By default, each listener offers a message to a quarter of its peers, three times. That grows with the square of the
-  // members. Without offers nobody asks for a message.
+  // By default, each listener advertises a message to a quarter of its peers, three times, which grows quadratically
+  // with the number of members. Without these advertisements, no peer requests a message.
   Dlazy: 0,
   gossipFactor: 0,
-  // So a heartbeat only forgets the ids of old messages. But it wakes the process, and visits all peers for each topic.
+  // With the settings above, a heartbeat only expires the ids of old messages. It is kept rare, because it wakes the
+  // process and visits all peers for each topic.
   heartbeatInterval: 5_000,
   batchPublish: true,
   allowPublishToZeroTopicPeers: true,
@@ -110,7 +111,7 @@ export async function meshNode(): Promise<MeshNode> {
     // failure detector of the mesh is more patient.
     connectionMonitor: { enabled: false },
     services: {
-      // Each member speaks gossipsub, so no peer is asked for its protocols. `pubsub.ts` tells gossipsub of the peers.
+      // Every member speaks gossipsub, so `identify` is not needed. `pubsub.ts` registers the peers with gossipsub.
       identify: () => ({ [serviceCapabilities]: ['@libp2p/identify'] }),
       gossip: gossipsub(GOSSIP),
       parts: ({ registrar, upgrader, privateKey }): Parts => ({ registrar, upgrader, privateKey })
@@ -123,12 +124,13 @@ export async function meshNode(): Promise<MeshNode> {
 }
 
 /**
- * gossipsub keeps notes to score its peers. All peers have the secret, so no score counts here. The notes have no limit
- * and no option. A test fails if these private functions move.
+ * gossipsub keeps records for scoring and serving its peers, without a limit or an option to turn them off. All peers
+ * have the secret, so scores are irrelevant here. A test fails if these private functions move.
  *
- * - It notes each delivery for two minutes. That takes some 50 MB at a thousand messages a second.
- * - It notes each sender. The last message of a leaving member is read after its link has closed, so its note would stay.
- * - It keeps each message for several heartbeats, in case that a peer asks for it.
+ * - It records each delivery for two minutes, which takes some 50 MB at a thousand messages a second.
+ * - It records each sender. The last message of a leaving member is read after its link has closed, so that record
+ *   would leak.
+ * - It keeps each message for several heartbeats, in case a peer requests it.
  */
 function keepNoScores(gossip: object): void {
   const ignore = (): void => {}

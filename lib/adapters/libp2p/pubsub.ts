@@ -1,13 +1,13 @@
 /**
- * Gossip over gossipsub, as a hint and nothing more.
+ * Implements the `PubSub` port with gossipsub. Delivery is best effort, so a message is only ever a hint.
  *
- * Each message is sent behind a unique id of sixteen bytes: a random part for this process, and a counter. By this id,
- * gossipsub recognises duplicates. So the same bytes published twice are two messages.
+ * Each message is prefixed with a unique id of sixteen bytes: a random part for this process, and a counter. gossipsub
+ * deduplicates by this id, so the same bytes published twice are two messages.
  *
- * gossipsub opens its stream to a peer only once, when it hears of a link. The stream may overflow while the link stays
- * up. From then on the peer gets no message, and no event reports it. So every two seconds this member looks for linked
- * peers without such a stream. It offers them to gossipsub again. This needs a private field of gossipsub, and a test
- * checks that it exists. Without it only the hints are lost.
+ * gossipsub opens its stream to a peer only once, when the link comes up. If that stream overflows, the peer receives
+ * no more messages, and no event reports it. Every two seconds, this member therefore looks for linked peers without a
+ * stream, and offers them to gossipsub again. That needs a private field of gossipsub, which a test checks. Without it,
+ * only hints would be lost.
  */
 import './polyfill.ts'
 import { randomBytes } from 'node:crypto'
@@ -77,8 +77,8 @@ export class Libp2pPubSub implements PubSub {
   }
 
   /**
-   * gossipsub writes to each socket at once, and TLS sends only the first write of a turn. So this waits for the end of the
-   * turn. Otherwise a script that reads one key and exits would lose its goodbye (`leaveAtExit`).
+   * Deferred to the end of the turn, because gossipsub writes to each socket immediately, and TLS sends only the first
+   * write of a turn. Otherwise a script that reads one key and exits would lose its leave message (`leaveAtExit`).
    */
   #updateSubscription(topic: string): void {
     setImmediate(() => {
@@ -134,8 +134,9 @@ export class Libp2pPubSub implements PubSub {
   }
 
   /**
-   * The link on this connection has closed. gossipsub forgets the topics of a peer when one of its streams fails. So it
-   * stops reading now: a closing connection may fail after the next link has told the topics, and they are told only once.
+   * Detaches gossipsub from a connection whose link has closed. gossipsub forgets a peer's topics when one of its
+   * streams fails, and a peer announces them only once per link. Reading therefore stops now: otherwise the closing
+   * connection could fail after the next link has announced them.
    */
   withdraw({ streams, remotePeer }: Connection): void {
     for (const stream of streams) if (stream.protocol === multicodec) void stream.closeRead()

@@ -4,9 +4,9 @@
  *     dialer ═══ stream ═══ relay ═══ stream ═══ listener       ═══ on connections that both have already
  *     ◀──────── TLS, and the proofs of both ids ────────▶       the same handshake as on a socket
  *
- * The relay joins two streams of bytes, and that is all. The handshake and everything after it run between the two ends.
- * So the relay can neither read nor change what passes, and cannot take the place of either end (`handshake.ts`). Above
- * the handshake, nothing knows of the relay.
+ * The relay only pipes two byte streams together. The handshake and everything after it run between the two ends, so
+ * the relay can neither read nor modify the traffic, nor impersonate either end (`handshake.ts`). The layers above the
+ * handshake work as on a direct connection.
  *
  * Each stream begins with the public key of the listener. A member that finds its own key there is the listener. Any
  * other one is the relay, and opens the second stream.
@@ -17,7 +17,7 @@
  * - The relay holds at most about three windows (`WINDOW_BYTES`) for each direction of a stream. Then the sender has to
  *   wait for the reader.
  * - It loses a stream on which a step takes too long, as on a socket (`step` in `handshake.ts`).
- * - A relay passes bytes between direct connections only. So two relays in a row need two members that cheat.
+ * - A relay forwards only between direct connections, so a chain of two relays needs two hostile members.
  */
 import './polyfill.ts'
 import { pipeline } from 'node:stream'
@@ -91,7 +91,10 @@ export class Relay {
     if (onward === undefined || relayOf(connection) !== undefined) throw new Error(`no direct link leads on to ${peer}`)
     const next = await openStream(onward, key)
     // Since Node 24, `pipeline` throws if the dialer has disconnected meanwhile, and leaves the second stream open.
-    if (socket.destroyed) return void next.destroy(new Error('the dialer has disconnected'))
+    if (socket.destroyed) {
+      next.destroy(new Error('the dialer has disconnected'))
+      return
+    }
     pipeline(socket, next, socket, () => {
       // Either end has closed the connection, or is gone. Both streams have closed by now.
     })

@@ -1,8 +1,8 @@
 /**
- * A stream of the muxer as a socket of Node, because TLS runs on those.
+ * Adapts a stream of the muxer to a Node socket, which is what TLS needs.
  *
- * A slow reader holds its sender back, on both sides. The reader pauses the stream, which then gives no credit. And a
- * write is over only when the muxer has sent all of it.
+ * Backpressure works in both directions. A slow reader pauses the stream, which then returns no credit, and a write
+ * completes only when the muxer has sent all of it.
  */
 import './polyfill.ts'
 import { Duplex } from 'node:stream'

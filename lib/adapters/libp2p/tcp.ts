@@ -1,8 +1,8 @@
 /**
- * The sockets of a member: TCP, with the handshake of the mesh before libp2p hears of a connection. A member that has a
- * socket file on this host is reached by that instead.
+ * Dials and listens over TCP, and runs the handshake of the mesh before a connection is passed to libp2p. A member that
+ * has a socket file on this host is reached through that instead.
  *
- * An unauthenticated peer that reaches the port can cost little:
+ * The cost of an unauthenticated peer is bounded:
  * - A connection without a byte is a socket and a timer. TLS begins with the first bytes.
  * - A connection without the key closes after the time of one step. At the listener, a handshake takes one round trip.
  * - At most `UNAUTHENTICATED_MAX` connections wait for their handshake. The oldest makes room for a new one. So silent
@@ -71,7 +71,8 @@ export class Tcp {
     }
     const cancel = whenAborted(stopped, () => socket?.destroy())
     try {
-      // A socket file is only a shorter way, and may be missing or left over. TCP then decides, and gives the error.
+      // A socket file is only a shortcut, and may be missing or stale. TCP is then tried, and its error is the one
+      // reported.
       const byFile = path === undefined ? undefined : await open({ path }).catch(() => undefined)
       if (byFile !== undefined) return await dialBySocketFile(byFile, keys, privateKey)
       const place = { host, port, noDelay: true, lookup: this.hostNames.lookup }
@@ -92,7 +93,8 @@ export class Tcp {
     const path = this.#socketFileOf(address)
     if (path === undefined) return
     try {
-      // This member has the port to which the file belongs. So an earlier one has left the file there, and has exited.
+      // This member holds the port that the file is named after, so an existing file was left by a member that has
+      // exited.
       await rm(path, { force: true })
       await this.#serve({ path }, admitBySocketFile)
     } catch (err) {
@@ -111,7 +113,7 @@ export class Tcp {
   async #serve(place: ListenOptions, admission: typeof admitBySocketFile): Promise<Server> {
     const { stopped, log } = this.#init
     const unauthenticated = new Unauthenticated()
-    // A flood of silent connections costs this function for each of them, so it does next to nothing.
+    // This runs for every connection of a flood, so it does as little as possible.
     const server = createServer({ noDelay: true }, raw => {
       const admit = unauthenticated.enter(raw)
       raw.on('error', () => {})

@@ -5,7 +5,7 @@
  * gossipsub.
  *
  * This folder adds four parts:
- * - A handshake that admits only members (`handshake.ts`). It is over before libp2p hears of a connection.
+ * - A handshake that admits only members (`handshake.ts`). It completes before libp2p sees the connection.
  * - Links (`links.ts`). In libp2p, two peers may have any number of connections, and streams that come and go.
  * - A muxer for two lanes (`muxer.ts`).
  * - Connections through a third member, if the path between two is broken (`relay.ts`).
@@ -79,7 +79,7 @@ class Libp2pTransport implements Transport {
   readonly #tcp: Tcp
   readonly #relay: Relay
   readonly #events: OrderedEvents<LinkEvents>
-  /** The latest dial to each address, while it is under way. A second `connect` joins it. */
+  /** The dial in flight to each address. A second `connect` joins it. */
   readonly #dials = new Map<Address, Promise<PeerId>>()
   readonly #stopped = new AbortController()
   #ownAddresses: readonly Address[] = []
@@ -160,8 +160,8 @@ class Libp2pTransport implements Transport {
 
   send(peer: PeerId, lane: Lane, frame: Uint8Array): boolean {
     assert(frame.byteLength <= FRAME_BYTES_MAX, 'a frame is at most FRAME_BYTES_MAX long')
-    // TLS sends nothing more until the end of the next turn, and a fast reply arrives before that. A script that
-    // exited on this reply would lose its goodbye (`leaveAtExit`).
+    // After this write, TLS sends nothing more until the end of the next turn, and a fast reply arrives before that. A
+    // script that exited on this reply would lose its leave message (`leaveAtExit`), so events are held until then.
     if (this.#init.listen === false) this.#events.hold()
     return this.#state === 'started' && this.#events.withoutEvents(() => this.#links.send(peer, lane, frame))
   }
@@ -235,7 +235,7 @@ class Libp2pTransport implements Transport {
     this.#stopped.abort(new Error('the transport has stopped'))
     this.pubsub.stop()
     const signal = AbortSignal.timeout(FLUSH_MS_MAX)
-    // Each link listens to it. With eleven of them, Node would warn of a leak.
+    // Every link listens to the signal, and Node would warn of a leak at eleven.
     setMaxListeners(0, signal)
     await this.#links.stop(signal)
     await this.#node.stop()
@@ -249,7 +249,9 @@ function reasonOf(error: unknown): string {
   return code === undefined ? errorText(error) : `it cannot be reached (${code})`
 }
 
-/** The code of the system. Errors of Node and of TLS have other codes, which tell less than their messages. */
+/**
+ * The system error code, if any. The codes of Node and TLS are left out, because their messages are more informative.
+ */
 function codeOf(error: unknown): string | undefined {
   const { code = '' } = error as NodeJS.ErrnoException
   return /^E(AI_)?[A-Z]{4,}$/.test(code) ? code : undefined
