@@ -215,7 +215,7 @@ export async function startMember(member: LocalMember): Promise<LocalMember> {
 /** The thread loads its program while this member joins. */
 async function startWithThread(settings: MeshSettings): Promise<LocalMember> {
   let member: ThreadedMember | undefined
-  const thread = startThread<ThreadAnswers, ThreadMessage>(message => member?.hear(message))
+  const thread = startThread<ThreadAnswers, ThreadMessage>(message => member?.receive(message))
   try {
     // The thread gets the first port, because it answers while the application blocks.
     const listen = besideFirstPort(settings.listen as string)

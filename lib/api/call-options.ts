@@ -8,7 +8,7 @@ import { got, MeshError, refuse } from '../base/errors.ts'
 import type { Clock } from '../base/ports/runtime.ts'
 import { type Bytes, type Duration, ttlMs } from '../base/units.ts'
 import { TIMEOUT_FACTOR } from '../cache/client/pending-read.ts'
-import { type CacheDefinition, keepTermsOf, tagsOf } from '../cluster/topology/cache-definition.ts'
+import { type CacheDefinition, lifetimeTermsOf, tagsOf } from '../cluster/topology/cache-definition.ts'
 import { ELAPSED_MS, type LifetimeTerms } from '../store/lifetime.ts'
 import { parseVersion } from '../store/version.ts'
 import { acksOf, type BackupAcks, checkNames, checkSignal, timerMs } from './validate.ts'
@@ -283,7 +283,7 @@ export function withRemainingTtl<O extends EntryOptions>(
 }
 
 /** The lifetime of a written value beyond its TTL: stale windows, refresh and tags. */
-export function lifetimeTermsOf(
+export function writeTermsOf(
   definition: CacheDefinition,
   key: Key,
   value: unknown,
@@ -291,7 +291,7 @@ export function lifetimeTermsOf(
 ): LifetimeTerms | undefined {
   // A deleted value has no stale windows.
   if (options?.ttl === ELAPSED_MS) return undefined
-  return keepTermsOf(definition, tagsOf(definition, key, value, options?.tags))
+  return lifetimeTermsOf(definition, tagsOf(definition, key, value, options?.tags))
 }
 
 /** The encoded prefix. It is empty if all keys are meant. */

@@ -28,10 +28,10 @@ import {
   expectedVersion,
   type GetOptions,
   type InvalidateOptions,
-  lifetimeTermsOf,
   type SetOptions,
   ttlMsOf,
-  withRemainingTtl
+  withRemainingTtl,
+  writeTermsOf
 } from './call-options.ts'
 
 export function writeOf(
@@ -48,7 +48,7 @@ export function writeOf(
     key: encodeKey(key, definition.name),
     bytes: bytesOf(definition, key, value),
     ttlMs: ttlMsOf(definition, options),
-    keep: lifetimeTermsOf(definition, key, value, options),
+    keep: writeTermsOf(definition, key, value, options),
     backups,
     backupAcks,
     origin: 'none',
@@ -85,7 +85,7 @@ export function compareOf(
     bytes: bytesOf(definition, key, next),
     ttlMs: keepTtl ? 0 : ttlMsOf(definition, options),
     keepTtl,
-    keep: keepsTags ? undefined : (lifetimeTermsOf(definition, key, next, options) ?? PLAIN_TERMS),
+    keep: keepsTags ? undefined : (writeTermsOf(definition, key, next, options) ?? PLAIN_TERMS),
     ...backupTermsOf(definition, 'cache', options),
     ...CACHE_ONLY
   }

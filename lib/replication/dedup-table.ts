@@ -138,7 +138,7 @@ export class DedupTable {
   }
 
   /** Records a write that another member has applied, unless its caller can no longer retry it. */
-  rememberOther(
+  rememberReplicated(
     { id, reply }: LoggedWrite,
     nowMs: number,
     { partition, namespace, key }: Omit<WrittenRecord, 'position'>,

@@ -96,7 +96,7 @@ export class FollowerStream {
   }
 
   /** Marks a partition as having a part for the follower. An urgent part is not queued behind bulk copies. */
-  note(partition: Partition, isUrgent = false): void {
+  markPending(partition: Partition, isUrgent = false): void {
     if (isUrgent || partition.progressTracker.isInSyncAt(this.#peer)) return this.#noteChanged(partition)
     this.#lagging.add(partition)
     this.schedule()
@@ -161,7 +161,7 @@ export class FollowerStream {
     const { rateLimiter, stats } = this.#deps
     const parts = this.#takeParts(this.#laggingInOrder(), rateLimiter.chunkBytes)
     const bytes = bytesOfAll(parts)
-    rateLimiter.took(bytes)
+    rateLimiter.consume(bytes)
     stats.transferBytesTotal += bytes
     stats.recordsPushedTotal += parts.reduce((sum, { entries }) => sum + entries.length, 0)
     this.#send(parts)

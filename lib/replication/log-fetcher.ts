@@ -90,7 +90,7 @@ export class LogFetcher {
     return this.#waiting.length + this.#inFlight
   }
 
-  ask(partition: Partition, peer: PeerId): void {
+  requestState(partition: Partition, peer: PeerId): void {
     if (this.#pendingAsks.size === 0) this.#deps.clock.defer(() => this.#flushAsks())
     const byEpoch = this.#pendingAsks.get(peer) ?? new Map<number, Set<Partition>>()
     this.#pendingAsks.set(peer, byEpoch)
@@ -112,7 +112,7 @@ export class LogFetcher {
     const retry = (): void => {
       for (const partition of partitions)
         if (partition.promised.stamp === stamp && partition.progressTracker.phaseOf(peer) === 'asked')
-          this.ask(partition, peer)
+          this.requestState(partition, peer)
     }
     const held = this.#held.get(peer)
     if (held !== undefined) {
@@ -159,15 +159,15 @@ export class LogFetcher {
     const { sentTombstones, dedupTable, topology, onContested } = this.#deps
     this.#deps.onEpoch(reply.lastEpoch)
     sentTombstones.merge(reply.tombstones)
-    topology.losses.heard(reply.lost, topology.table())
-    if (reply.stall !== undefined) topology.losses.heardStall(reply.stall)
+    topology.losses.addReportedLosses(reply.lost, topology.table())
+    if (reply.stall !== undefined) topology.losses.addReportedStall(reply.stall)
     for (const writer of reply.writers) dedupTable.close(writer)
     const states = new Map(reply.states.map(state => [state.partition, state]))
     const refused = new Set(reply.refused)
     for (const partition of partitions) {
       if (partition.promised.stamp !== stamp) continue
       if (refused.has(partition.number)) onContested(partition, peer)
-      else partition.otherLogs.answered(peer, states.get(partition.number) ?? EMPTY_LOG)
+      else partition.logRecovery.handleState(peer, states.get(partition.number) ?? EMPTY_LOG)
     }
   }
 
@@ -266,7 +266,7 @@ export class LogFetcher {
       page.entries.reduce((bytes, { record }) => bytes + entryBytes(record), 0),
       entries.length
     )
-    partition.otherLogs.fetched(peer, page)
+    partition.logRecovery.fetched(peer, page)
     fetch.from = entries.at(-1)?.position ?? fetch.from
     // The next page goes to the front of the queue, so that few partitions are half fetched.
     if (!isComplete) this.#enqueue(fetch, true)
@@ -274,7 +274,7 @@ export class LogFetcher {
 
   #count(bytes: number, records: number): void {
     const { rateLimiter, stats } = this.#deps
-    rateLimiter.took(bytes)
+    rateLimiter.consume(bytes)
     stats.transferBytesTotal += bytes
     stats.recordsPulledTotal += records
     this.#moved.bytes += bytes

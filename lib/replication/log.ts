@@ -87,7 +87,7 @@ export class StoreLog implements Log {
   follow(_partition: number, { position, record, writes }: Entry): boolean {
     const { store, dedupTable, meshClock } = this.#deps
     const nowMs = meshClock.now()
-    for (const write of writes) dedupTable.rememberOther(write, nowMs, record, position)
+    for (const write of writes) dedupTable.rememberReplicated(write, nowMs, record, position)
     return store.follow({ position, record }, nowMs)
   }
 
@@ -107,7 +107,7 @@ export class StoreLog implements Log {
   }
 
   cut(partition: number, position: number): void {
-    this.#deps.store.cut(partition, position)
+    this.#deps.store.truncate(partition, position)
     this.#deps.dedupTable.cut(partition, position)
     this.#deps.onCut(partition, position)
   }
@@ -213,7 +213,7 @@ export class StoreLog implements Log {
     // Followers receive these ids only if the key changes before their next complete part.
     const position = store.lastPosition(own.partition) + 1
     for (const write of writes)
-      if (!dependsOnTheValue(write.reply)) dedupTable.rememberOther(write, meshClock.now(), record, position)
+      if (!dependsOnTheValue(write.reply)) dedupTable.rememberReplicated(write, meshClock.now(), record, position)
     const superseding = store.superseding(own, record)
     return superseding !== own && store.put(superseding) ? superseding : undefined
   }
@@ -230,7 +230,7 @@ export class StoreLog implements Log {
     const lasting = hasExpired ? stubOf(superseding, nowMs, store.tombstoneTtlMs, neededMs) : superseding
     if (!store.follow({ position, record: lasting ?? record }, nowMs)) return undefined
     if (own !== undefined) onReplaced(own)
-    for (const write of writes) dedupTable.rememberOther(write, nowMs, record, position)
+    for (const write of writes) dedupTable.rememberReplicated(write, nowMs, record, position)
     onMerged(record)
     return store.record(record.namespace, record.key)
   }
@@ -256,7 +256,7 @@ export class StoreLog implements Log {
     const isStored = store.put(merged)
     if (isStored) onMerged(merged)
     const position = store.positionOf(own.namespace, own.key)
-    for (const write of writes) dedupTable.rememberOther(write, meshClock.now(), own, position)
+    for (const write of writes) dedupTable.rememberReplicated(write, meshClock.now(), own, position)
     return isStored ? merged : undefined
   }
 

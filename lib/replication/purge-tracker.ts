@@ -46,7 +46,7 @@ export class PurgeTracker implements RemovalListener {
     onChanged(store.record(namespace, key) as StoredRecord)
   }
 
-  ended(partition: number, position: number, { namespace, stamp, backups }: Purge): void {
+  tombstoneExpired(partition: number, position: number, { namespace, stamp, backups }: Purge): void {
     // The mark covers only lower versions. A value of the same version has expired too, unless a `touch` extended it.
     const purge = { namespace, stamp: stamp - 1, backups }
     this.#deps.partitionAt(partition).recordPurged(position, purge)
@@ -62,7 +62,7 @@ export class PurgeTracker implements RemovalListener {
     this.dropped.emit({ namespace, key, partition, position })
   }
 
-  givenUp(partition: number, bytes: number): void {
+  partitionDropped(partition: number, bytes: number): void {
     this.#deps.partitionAt(partition).dropped()
     this.#deps.periodicNotices.givenUp(partition, bytes)
     this.emptied.emit(partition)

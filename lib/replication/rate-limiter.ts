@@ -30,7 +30,7 @@ export class RateLimiter {
   }
 
   /** Charges a transfer against the limit. */
-  took(bytes: number): void {
+  consume(bytes: number): void {
     this.#freeAtMs = Math.max(this.#freeAtMs, this.#clock.monotonic()) + bytes / this.#bytesPerMs
   }
 }

@@ -145,7 +145,7 @@ export class Rebalancer {
   /** Resolves to whether the peer's copies are complete, or to undefined if the request fails or is refused. */
   async #requestPrepare(peer: PeerId, request: MessageOf<'prepare'>, timeoutMs: number): Promise<boolean | undefined> {
     const { client, topology } = this.#deps
-    const reply = await client.ask(peer, request, { timeoutMs })
+    const reply = await client.request(peer, request, { timeoutMs })
     if (reply.type === 'notPrimary') void topology.syncViewWith(peer)
     return reply.type === 'prepared' ? reply.isReady : undefined
   }

@@ -149,10 +149,10 @@ export class Replicator {
       log: this.#log,
       replicasOf: (partition, backups) => topology.replicasOf(partition, backups),
       nextReplicasOf: partition => risersIn(topology.nextTable(), topology.table(), partition),
-      ask: (partition, peer) => this.#logFetcher.ask(partition, peer),
+      ask: (partition, peer) => this.#logFetcher.requestState(partition, peer),
       fetch: (partition, peer, gap) => this.#logFetcher.fetch(partition, peer, gap),
       follow: (partition, peer, isUrgent) =>
-        this.#streams.to(peer)?.note(partition, isUrgent || this.#acks.needs(partition, peer)),
+        this.#streams.to(peer)?.markPending(partition, isUrgent || this.#acks.needs(partition, peer)),
       progressed: partition => this.#progressed(partition),
       confirmed: partition => this.#acks.progressed(partition)
     }
@@ -216,7 +216,7 @@ export class Replicator {
    * Calls `onEnd` when enough followers have acknowledged the write, or at the timeout. If they are slow, it calls
    * `onSlow` first.
    */
-  confirm(partition: number, write: WaitingWrite, timeoutMs: number, onEnd: OnEnd, onSlow: () => void): void {
+  awaitAcks(partition: number, write: WaitingWrite, timeoutMs: number, onEnd: OnEnd, onSlow: () => void): void {
     this.#acks.begin(this.#at(partition), write, timeoutMs, onEnd, onSlow)
     this.#streams.flushIfAwaited()
   }
@@ -316,7 +316,7 @@ export class Replicator {
     const { topology, self } = this.#deps
     if (lost.length > 0) this.#resign(lost)
     const missing = before.ids.filter(id => !after.has(id))
-    const silentMs = Math.max(0, ...missing.map(id => topology.sinceHeardMs(id)))
+    const silentMs = Math.max(0, ...missing.map(id => topology.sinceLastReceivedMs(id)))
     // A member without a previous table has been apart from all others since it started.
     const apartFromMs = before.ids.length === 0 ? this.#startedMs : this.#deps.meshClock.now() - silentMs
     for (const id of departed) this.#streams.close(id)
@@ -397,7 +397,7 @@ export class Replicator {
   }
 
   /** This member trusts its view again (membership.md M6), so waiting calls may continue. */
-  certain(): void {
+  viewTrusted(): void {
     for (const partition of this.#syncWaiters.awaited()) this.#progressed(partition)
   }
 
@@ -473,7 +473,8 @@ export class Replicator {
       this.#partitions.some(({ promised, isUnread, log }) => promised.member === self || (isUnread && !log.isEmpty))
     // This member is not alone if a newcomer is about to take all partitions, or if members that are cut off may
     // return.
-    const isAlone = (): boolean => topology.isDeserted() && topology.hasSuccessor() && !topology.losses.isAnyCutOff()
+    const isAlone = (): boolean =>
+      topology.hasNoDataMembers() && topology.hasSuccessor() && !topology.losses.isAnyCutOff()
     // A successor that lacks these records would serve the old values in its files (replication.md P6).
     const isLate = (): boolean =>
       clock.monotonic() >= untilMs && !topology.nextTable().ids.some(id => topology.isReachable(id))

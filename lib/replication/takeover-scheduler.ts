@@ -106,7 +106,7 @@ export class TakeoverScheduler {
       const waiting: Partition[] = []
       for (const partition of partitions) {
         if (!isSameEpoch(partition.promised, epoch)) continue
-        if (!this.#awaitsPreviousPrimary(partition) && !this.#awaitsNewerLog(partition)) partition.otherLogs.choose()
+        if (!this.#awaitsPreviousPrimary(partition) && !this.#awaitsNewerLog(partition)) partition.logRecovery.choose()
         // Keep checking: the member whose log is being copied may lose its link, and then counts as silent again.
         if (partition.role === 'taking' && !this.#isStopped) waiting.push(partition)
       }
@@ -118,9 +118,9 @@ export class TakeoverScheduler {
    * A previous primary whose event loop is blocked may have acknowledged writes that no other member has yet. Beginning
    * without them would make reads go back in time.
    */
-  #awaitsPreviousPrimary({ number, role, progressTracker, otherLogs }: Partition): boolean {
+  #awaitsPreviousPrimary({ number, role, progressTracker, logRecovery }: Partition): boolean {
     const { topology } = this.#deps
-    const previous = otherLogs.previousPrimary
+    const previous = logRecovery.previousPrimary
     const isSilent = role === 'taking' && progressTracker.find(previous)?.phase === 'asked'
     return isSilent && !topology.isSuspect(previous) && topology.movingMs(number) > 0
   }
@@ -133,13 +133,13 @@ export class TakeoverScheduler {
   #awaitsNewerLog({ isDoubted, progressTracker }: Partition): boolean {
     const { awaited } = progressTracker
     return (
-      (isDoubted && this.#isReturning && awaited.some(id => this.mayHaveLed(id))) ||
+      (isDoubted && this.#isReturning && awaited.some(id => this.mayHaveBeenPrimary(id))) ||
       awaited.some(id => this.#isOfPreviousMesh(id))
     )
   }
 
   /** When a mesh starts, members without partitions are queried too, but they have never been primary. */
-  mayHaveLed(peer: PeerId): boolean {
+  mayHaveBeenPrimary(peer: PeerId): boolean {
     return this.#deps.topology.holders().includes(peer)
   }
 

@@ -65,7 +65,7 @@ interface Kind extends Pick<WaitingWrite, 'backups' | 'backupAcks'> {
 }
 
 export interface WriteAcksDeps {
-  readonly topology: Pick<Topology, 'replicasOf' | 'isSuspect' | 'hearsEnough'>
+  readonly topology: Pick<Topology, 'replicasOf' | 'isSuspect' | 'hasMinMembers'>
   readonly clock: Clock
   readonly client: Pick<RpcClient, 'unanswered'>
   readonly stats: Stats
@@ -154,7 +154,7 @@ export class WriteAcks {
     if (partition.role !== 'primary') return this.#end(wait, 'moved')
     // On the smaller side of a split, acknowledgements from new backups do not make a write safe. The larger side may
     // have begun another epoch, which this member learns only once it has collected their logs.
-    const hearsEnough = this.#deps.topology.hearsEnough()
+    const hearsEnough = this.#deps.topology.hasMinMembers()
     wait.wasCutOff ||= !hearsEnough
     if (!hearsEnough || (wait.wasCutOff && !partition.isComplete)) return
     const replicas = this.#deps.topology.replicasOf(partition.number, write.backups)
@@ -173,7 +173,7 @@ export class WriteAcks {
     let isAnyLate = false
     for (let rank = 1; rank < replicas.length; rank++) {
       const id = replicas[rank] as PeerId
-      const held = partition.progressTracker.heldOf(id)
+      const held = partition.progressTracker.ackedPositionOf(id)
       if (held === 'full') continue
       withCapacity++
       if (held === undefined || held < write.position) isAnyLate ||= !this.#deps.topology.isSuspect(id)
@@ -188,7 +188,7 @@ export class WriteAcks {
   #followersOf({ partition, write }: AckWait): { followers: readonly PeerId[]; missing: readonly PeerId[] } {
     const followers = this.#deps.topology.replicasOf(partition.number, write.backups).slice(1)
     const missing = followers.filter(id => {
-      const held = partition.progressTracker.heldOf(id)
+      const held = partition.progressTracker.ackedPositionOf(id)
       return typeof held !== 'number' || held < write.position
     })
     return { followers, missing }

@@ -88,9 +88,9 @@ export interface RemovalListener {
   /** An own or unread record was evicted. A tombstone may have taken its place, or a record with fewer backups. */
   evicted(entry: Evicted): void
   /** All copies of a partition were evicted, which has freed `bytes`. */
-  givenUp(partition: number, bytes: number): void
+  partitionDropped(partition: number, bytes: number): void
   /** A tombstone has expired. Other members may still have an older record of the key. This must not change records. */
-  ended(partition: number, position: number, purge: Purge): void
+  tombstoneExpired(partition: number, position: number, purge: Purge): void
   /**
    * Like `ended`, for a record that a range tombstone removes or rejects. `isLate` means that the range tombstone has
    * expired, so other members refuse it. If the record leaves a tombstone of its own, the purge has `VOID_STAMP`, and
@@ -105,8 +105,8 @@ export interface RemovalListener {
 
 export const NO_LISTENER: RemovalListener = {
   evicted: () => {},
-  givenUp: () => {},
-  ended: () => {},
+  partitionDropped: () => {},
+  tombstoneExpired: () => {},
   cleared: () => {},
   vanished: () => {},
   isUnread: () => false
@@ -237,7 +237,7 @@ export class Evictor {
     )
     const hasExpired = isTombstone || (untilMs > 0 && untilMs <= nowMs)
     if (hasExpired && !this.isUnacknowledged(id))
-      this.listener.ended(records.partitionOf(id), records.rows.positionOf(id), {
+      this.listener.tombstoneExpired(records.partitionOf(id), records.rows.positionOf(id), {
         namespace: usage.name,
         stamp: records.stampOf(id),
         backups: records.backupsOf(id)
@@ -301,7 +301,7 @@ export class Evictor {
     try {
       while (this.#delivered < this.#pending.length) {
         const one = this.#pending[this.#delivered++] as Evicted | GivenUp
-        if ('bytes' in one) this.listener.givenUp(one.partition, one.bytes)
+        if ('bytes' in one) this.listener.partitionDropped(one.partition, one.bytes)
         else this.listener.evicted(one)
       }
       this.#pending = []
@@ -408,7 +408,7 @@ export class Evictor {
     if (this.#cacheEvents?.hasSubscribers.evict !== true) return
     const { records } = this.#index
     if (this.#index.isCopy(records.partitionOf(id)) || records.rows.hasFlag(id, FLAG.negative)) return
-    this.#cacheEvents.tell('evict', usage.name, { key: records.key(id), reason })
+    this.#cacheEvents.emit('evict', usage.name, { key: records.key(id), reason })
   }
 
   /**

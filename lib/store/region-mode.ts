@@ -18,6 +18,6 @@ export function takesValues(mode: RegionMode | undefined): boolean {
 }
 
 /** Whether each load first requests the value from the other regions. */
-export function asksFirst(mode: RegionMode | undefined): boolean {
+export function fetchesFromRegions(mode: RegionMode | undefined): boolean {
   return mode === 'fetch' || mode === 'copy'
 }

@@ -150,7 +150,7 @@ export class MeshClock {
   }
 
   /** False for a stamp from before this clock has gone back. */
-  knows(stamp: number): boolean {
+  hasReached(stamp: number): boolean {
     return stampMs(stamp) <= this.now()
   }
 
@@ -176,7 +176,7 @@ export class MeshClock {
    * `isFirst`: the peer has received nothing from this member yet. It may adopt this clock, so this one does not
    * follow.
    */
-  hear(peerMs: number, isJoining = false, isFirst = false): boolean {
+  observe(peerMs: number, isJoining = false, isFirst = false): boolean {
     const isBehindFiles = peerMs < this.#filesUntilMs
     const isFree = !this.#isBound && !this.#hasVersions && !isBehindFiles
     const aheadMs = peerMs - this.#clock.monotonic() * this.#rate - this.#offsetMs
@@ -192,8 +192,8 @@ export class MeshClock {
   }
 
   /** The files have versions up to this time. False if this clock cannot go `leadMs` beyond it. */
-  hearFiles(untilMs: number, leadMs = 0): boolean {
-    if (untilMs + leadMs > this.now() && !this.hear(untilMs + leadMs)) return false
+  observeFiles(untilMs: number, leadMs = 0): boolean {
+    if (untilMs + leadMs > this.now() && !this.observe(untilMs + leadMs)) return false
     this.#filesUntilMs = Math.max(this.#filesUntilMs, untilMs)
     return true
   }

@@ -11,7 +11,13 @@ import pg from 'pg'
 import postgres from 'postgres'
 import { afterAll, beforeAll, beforeEach, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { createMesh } from '../../lib/index.ts'
-import { CHANGES_MAX, type Change, type Place, placeNow, readChanges } from '../../lib/integrations/postgres/changes.ts'
+import {
+  CHANGES_MAX,
+  type Change,
+  type Position,
+  placeNow,
+  readChanges
+} from '../../lib/integrations/postgres/changes.ts'
 import { Connection } from '../../lib/integrations/postgres/connection.ts'
 import { triggersOf } from '../../lib/integrations/postgres/triggers.ts'
 import { followPostgres, setupSql } from '../../lib/integrations/postgres.ts'
@@ -100,7 +106,7 @@ describe('a shop whose prices are in PostgreSQL', () => {
     const read = async (): Promise<number[]> => {
       const changes: Change[] = []
       const handler = { onChanges: async (page: readonly Change[]) => void changes.push(...page), onBulk: vi.fn() }
-      place = (await readChanges(connection, place, ['public.sales'], handler)) as Place
+      place = (await readChanges(connection, place, ['public.sales'], handler)) as Position
       return changes.map(({ new_key }) => Number(new_key[0]))
     }
     const idsOf = (sale: number) => Array.from({ length: SALES }, (_, i) => sale * SALES + i)

@@ -58,7 +58,7 @@ it('many clients add to one counter, and none is lost', async () => {
 })
 
 it('a client that disconnects after its last command loses none of them', async () => {
-  vi.spyOn(Turns.prototype, 'isOver', 'get').mockReturnValue(true)
+  vi.spyOn(Turns.prototype, 'shouldYield', 'get').mockReturnValue(true)
   const socket = connect(server.address).end(`set sum 0 0 1\r\n0\r\n${'incr sum 1 noreply\r\n'.repeat(50)}get sum\r\n`)
   expect((await socket.toArray()).join('')).toBe('STORED\r\nVALUE sum 0 2\r\n50\r\nEND\r\n')
   const disconnected = connect(server.address)

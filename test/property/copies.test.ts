@@ -94,7 +94,7 @@ class Play {
     this.#store.reportRemovalsTo({
       ...NO_LISTENER,
       evicted: one => this.#evicted.push(one),
-      givenUp: partition => this.#givenUp.push(partition)
+      partitionDropped: partition => this.#givenUp.push(partition)
     })
   }
 
@@ -154,7 +154,7 @@ class Play {
         store.drop(step.namespace, step.key)
         return one => nameOf(one) === nameOf(step)
       case 'cut':
-        store.cut(step.partition, step.position)
+        store.truncate(step.partition, step.position)
         return one => one.partition === step.partition && positionOf(one) > step.position
       case 'dropExcess':
         store.dropExcess(step.partition, step.rank)
@@ -221,7 +221,7 @@ class Play {
     wanted.sort((a, b) => a.position - b.position)
     const { changes } = store.changesIn({ partition, ...ALL }, 1e9)
     expect(textOf(changes)).toBe(textOf(wanted))
-    follower.cut(partition, 0)
+    follower.truncate(partition, 0)
     // At this time, no record has expired.
     for (const change of changes) follower.follow(change, 0)
     expect(textOf(follower.changesIn({ partition, ...ALL }, 1e9).changes)).toBe(textOf(wanted))

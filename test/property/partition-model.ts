@@ -381,7 +381,7 @@ export class World {
         )
       }
       case 'state':
-        if (message.epoch === partition.promised) partition.otherLogs.answered(from.id, message.state)
+        if (message.epoch === partition.promised) partition.logRecovery.handleState(from.id, message.state)
         return
       case 'refused':
         if (message.epoch !== partition.promised) return
@@ -400,7 +400,7 @@ export class World {
       case 'fetched': {
         const { epoch, gap, page } = message
         if (epoch !== partition.promised) return
-        partition.otherLogs.fetched(from.id, page)
+        partition.logRecovery.fetched(from.id, page)
         const last = page.entries.at(-1)
         if (!page.isComplete && last !== undefined)
           this.send(to, from.id, { type: 'fetch', epoch, gap, from: last.position })
@@ -529,7 +529,7 @@ export class World {
     const followers = this.rankOf(member.view).slice(1)
     const isHeld = ({ key, position }: Wait): boolean =>
       followers.slice(0, Math.min(this.mode.acks, backupsOf(key, this.mode))).every(id => {
-        const held = partition.progressTracker.heldOf(id)
+        const held = partition.progressTracker.ackedPositionOf(id)
         return typeof held === 'number' && held >= position
       })
     const held = member.waits.filter(isHeld)
@@ -547,7 +547,7 @@ export class World {
   #wait(member: Member): void {
     const { partition } = member
     const isSilent = (id: string): boolean => this.#at(id).isPaused || !this.#isOpen(member, this.#at(id))
-    if (partition.role === 'taking' && partition.progressTracker.awaited.every(isSilent)) partition.otherLogs.choose()
+    if (partition.role === 'taking' && partition.progressTracker.awaited.every(isSilent)) partition.logRecovery.choose()
     this.#tellOfSurplus(member)
   }
 

@@ -87,7 +87,7 @@ it.each(Object.entries(FOUND))('history %s does not show again that %s', seed =>
 
 const prototype = Partition.prototype
 const { followed } = prototype
-const { answered } = LogRecovery.prototype
+const { handleState } = LogRecovery.prototype
 const { partFor, received } = ProgressTracker.prototype
 
 /** Each one breaks a rule of the state machine. */
@@ -108,13 +108,13 @@ const PLANTED: Readonly<Record<string, readonly [string, () => void]>> = {
   ],
   'a write that is acknowledged when it is sent': [
     'one crash with one acknowledgement',
-    () => plant(ProgressTracker.prototype, 'heldOf', () => Number.POSITIVE_INFINITY)
+    () => plant(ProgressTracker.prototype, 'ackedPositionOf', () => Number.POSITIVE_INFINITY)
   ],
   'a new primary that does not merge the logs of others': [
     'splits with a merge function',
     () =>
-      plant(LogRecovery.prototype, 'answered', function (this: LogRecovery<Partition>, id) {
-        answered.call(this, id, EMPTY_LOG)
+      plant(LogRecovery.prototype, 'handleState', function (this: LogRecovery<Partition>, id) {
+        handleState.call(this, id, EMPTY_LOG)
       })
   ],
   'followers that keep what lies behind the fork': ['all of that', () => plant(ModelLog.prototype, 'cut', () => {})],

@@ -130,14 +130,14 @@ class History {
       begin: () => {
         this.running++
         this.max = Math.max(this.max, this.running)
-        const over = new Promise<'ok'>(resolve =>
+        const outcome = new Promise<'ok'>(resolve =>
           this.world.after(1 + this.#random.float() * CALL_MS, undefined, () => {
             this.running--
             this.ended++
             if (member.process.alive) resolve('ok')
           })
         )
-        return { over, abort: () => {} }
+        return { outcome, abort: () => {} }
       },
       refuse: () => void this.ended++
     })

@@ -2,7 +2,7 @@
 import fc from 'fast-check'
 import { hash64, PARTITIONS, type Salt, saltOf } from '../../lib/cluster/placement/hash.ts'
 import type { PartitionTable, Placed } from '../../lib/cluster/placement/partition-table.ts'
-import { throwDie, weigh } from '../../lib/cluster/placement/rendezvous.ts'
+import { drawOf, weigh } from '../../lib/cluster/placement/rendezvous.ts'
 
 /** Only a few ids, so that members return, change and share sites. */
 export const ids = Array.from({ length: 22 }, (_, i) => `member-${i}`)
@@ -69,7 +69,7 @@ export function scoreboard(members: readonly Placed[], salt: Salt): (partition: 
   return partition =>
     hashed
       .map(({ member, hash }) => {
-        const die = throwDie(hash.low, hash.high, partition)
+        const die = drawOf(hash.low, hash.high, partition)
         return { member, die, score: weigh(die, member.weight) }
       })
       .sort((a, b) => b.score - a.score || b.die - a.die || (a.member.id < b.member.id ? -1 : 1))

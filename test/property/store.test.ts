@@ -166,7 +166,7 @@ function perform(step: Step, store: Store, model: Model, bytesMax: number): void
       return
     }
     case 'cut':
-      store.cut(step.partition, 0)
+      store.truncate(step.partition, 0)
       model.dropWhere(({ partition }) => partition === step.partition)
       return
     case 'keysIn': {

@@ -4,7 +4,7 @@
  */
 import { describe, it } from 'vitest'
 import { ReadCoalescer } from '../../lib/cache/client/read-coalescer.ts'
-import { LoadBackoffs } from '../../lib/cache/loading/back-off.ts'
+import { LoadBackoffs } from '../../lib/cache/loading/backoff.ts'
 import { LoadCoordinator } from '../../lib/cache/loading/load-coordinator.ts'
 import { Primary } from '../../lib/cache/primary/primary.ts'
 import { RpcClient } from '../../lib/cluster/rpc/client.ts'

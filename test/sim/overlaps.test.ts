@@ -9,7 +9,7 @@ it('deploys in a shared folder lose no value, and bring no old one back', async 
 })
 
 it('overlapping deploys find a successor that trusts its orphaned files', { tags: ['long'] }, async () => {
-  plant(TakeoverScheduler.prototype, 'mayHaveLed', () => false)
+  plant(TakeoverScheduler.prototype, 'mayHaveBeenPrimary', () => false)
   const knobs = { generations: 2, sizes: [1, 2], ends: ['during', 'after'], blockMsMax: 1_500, oldFiles: true } as const
   await expectFoundIn(seed => runOverlaps(seed, { knobs }), /no old value comes back/)
 })

@@ -45,9 +45,9 @@ describe('the checkers find', { tags: ['long'] }, () => {
   })
 
   it('a new primary that does not fetch what others have', async () => {
-    const { answered } = LogRecovery.prototype
-    plant(LogRecovery.prototype, 'answered', function (this: LogRecovery<Partition>, id) {
-      answered.call(this, id, EMPTY_LOG)
+    const { handleState } = LogRecovery.prototype
+    plant(LogRecovery.prototype, 'handleState', function (this: LogRecovery<Partition>, id) {
+      handleState.call(this, id, EMPTY_LOG)
     })
     await expectFound(/^(joins and leaves lose nothing|replicas converge|only replicas hold)/, {
       copies: true,

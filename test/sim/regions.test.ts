@@ -43,9 +43,9 @@ describe('random histories of regions find', { tags: ['long'] }, () => {
   })
 
   it('a change that is told again by the region that hears of it', async () => {
-    const { perform } = Primary.prototype
-    plant(Primary.prototype, 'perform', function (this: Primary, change) {
-      return perform.call(this, change)
+    const { apply } = Primary.prototype
+    plant(Primary.prototype, 'apply', function (this: Primary, change) {
+      return apply.call(this, change)
     })
     await expectFound(/no change goes in circles/)
   })

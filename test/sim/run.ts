@@ -247,9 +247,9 @@ class Simulation {
 
   /** Observes all stores, and each member that trusts its view again. Returns a function that stops the observation. */
   watch(): () => void {
-    const { do: perform } = MemberTable.prototype
+    const { emit: perform } = MemberTable.prototype
     const disturbed = (): void => this.#disturb()
-    MemberTable.prototype.do = function (this: MemberTable, effect) {
+    MemberTable.prototype.emit = function (this: MemberTable, effect) {
       // This member has not trusted its view until now, so the time before is not judged.
       if (effect.type === 'certain') disturbed()
       // Partitions change hands, also some time after a member has joined.
@@ -259,7 +259,7 @@ class Simulation {
     const unwatch = watchStores(this.#versions, check => this.#catchViolation(check))
     return () => {
       unwatch()
-      MemberTable.prototype.do = perform
+      MemberTable.prototype.emit = perform
     }
   }
 

@@ -72,11 +72,11 @@ describe('the simulator', () => {
 
 /** Plants another reaction to records about the member itself. */
 function hearAboutSelf(react: (table: MemberTable, record: MemberFields, nowMs: number) => void): void {
-  const { hear } = MemberTable.prototype
-  plant(MemberTable.prototype, 'hear', function (this: MemberTable, sender, records, nowMs) {
+  const { mergeReceived } = MemberTable.prototype
+  plant(MemberTable.prototype, 'mergeReceived', function (this: MemberTable, sender, records, nowMs) {
     for (const record of records) if (record.id === this.self.id) react(this, record, nowMs)
     const recordsOfOthers = records.filter(record => record.id !== this.self.id)
-    return hear.call(this, sender, recordsOfOthers, nowMs)
+    return mergeReceived.call(this, sender, recordsOfOthers, nowMs)
   })
 }
 
@@ -109,9 +109,9 @@ describe('the checkers find', { tags: ['long'] }, () => {
   })
 
   it('a member that refutes its death without a higher incarnation', async () => {
-    const { tellOfSelf } = MemberTable.prototype
-    plant(MemberTable.prototype, 'tellOfSelf', function (this: MemberTable, self) {
-      tellOfSelf.call(this, { ...self, incarnation: this.self.incarnation })
+    const { publishSelf } = MemberTable.prototype
+    plant(MemberTable.prototype, 'publishSelf', function (this: MemberTable, self) {
+      publishSelf.call(this, { ...self, incarnation: this.self.incarnation })
     })
     await expectFound(/^views converge/, { split: true, pause: true })
   })
@@ -147,21 +147,21 @@ describe('the checkers find', { tags: ['long'] }, () => {
   })
 
   it('an add that is acknowledged but not counted', async () => {
-    const { perform } = Primary.prototype
+    const { apply } = Primary.prototype
     let adds = 0
-    plant(Primary.prototype, 'perform', function (this: Primary, change) {
+    plant(Primary.prototype, 'apply', function (this: Primary, change) {
       const lost = change.type === 'add' && ++adds % 10 === 0
-      return perform.call(this, lost ? { ...change, by: 0 } : change)
+      return apply.call(this, lost ? { ...change, by: 0 } : change)
     })
     await expectFound(/^no add lost/, { counts: true })
   })
 
   it('a command that is acknowledged but not made, while members join and leave', async () => {
-    const { perform } = Primary.prototype
+    const { apply } = Primary.prototype
     let commands = 0
-    plant(Primary.prototype, 'perform', function (this: Primary, change) {
+    plant(Primary.prototype, 'apply', function (this: Primary, change) {
       const lost = change.type === 'apply' && change.command === 'INCR' && ++commands % 10 === 0
-      return perform.call(this, lost ? { ...change, command: 'INCRBY', arguments: [Buffer.from('0')] } : change)
+      return apply.call(this, lost ? { ...change, command: 'INCRBY', arguments: [Buffer.from('0')] } : change)
     })
     await expectFound(/^no add lost/, { counts: true, commands: true, leave: true, rolling: true })
   })
@@ -177,10 +177,10 @@ describe('the checkers find', { tags: ['long'] }, () => {
   })
 
   it('a `compareAndSet` that succeeds for every caller', async () => {
-    const { perform } = Primary.prototype
-    plant(Primary.prototype, 'perform', function (this: Primary, change) {
-      if (change.type !== 'compareAndSet') return perform.call(this, change)
-      const reply = perform.call(this, { ...change, type: 'write' })
+    const { apply } = Primary.prototype
+    plant(Primary.prototype, 'apply', function (this: Primary, change) {
+      if (change.type !== 'compareAndSet') return apply.call(this, change)
+      const reply = apply.call(this, { ...change, type: 'write' })
       return reply.type === 'written' ? { ...reply, type: 'compared', done: true } : reply
     })
     await expectFound(/^one compare wins/, { compares: true })

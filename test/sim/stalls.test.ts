@@ -15,7 +15,7 @@ withSeeds('the same holds while members are starved', { from: 4, count: 2 }, asy
 })
 
 it('random stalls find a member that trusts its old records', { tags: ['long'] }, async () => {
-  plant(RecentLosses.prototype, 'woke', () => {})
+  plant(RecentLosses.prototype, 'stallEnded', () => {})
   const knobs = { members: 2, splitAfterMs: 0 }
   await expectFoundIn(seed => runStalls(seed, { knobs }), /nothing unseen is replaced/)
 })

@@ -6,7 +6,12 @@ import { Store } from '../../lib/store/store.ts'
 /** Methods that store a record: a write of the primary, and a change that a follower gets. */
 const STORING_METHODS = ['put', 'follow'] as const satisfies readonly (keyof Store)[]
 /** Methods that drop records on request. Eviction and expiry are judged by `EvictionState`. */
-const DROPPING_METHODS = ['drop', 'dropExcess', 'cut', 'addRangeTombstone'] as const satisfies readonly (keyof Store)[]
+const DROPPING_METHODS = [
+  'drop',
+  'dropExcess',
+  'truncate',
+  'addRangeTombstone'
+] as const satisfies readonly (keyof Store)[]
 
 export interface StoreWatcher {
   /** The record of the key before and after the change. */

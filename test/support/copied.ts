@@ -25,7 +25,7 @@ const NAMESPACE = namespaceOf(CACHE, 1)
  */
 export function withoutStreams(): void {
   beforeEach(() => {
-    vi.spyOn(FollowerStream.prototype, 'note').mockImplementation(() => {})
+    vi.spyOn(FollowerStream.prototype, 'markPending').mockImplementation(() => {})
     vi.spyOn(Replicator.prototype, 'isCopyUsable').mockReturnValue(true)
     vi.spyOn(WriteAcks.prototype, 'begin').mockImplementation((_, _write, _ms, onEnd) => onEnd({ end: 'done' }))
   })

@@ -83,7 +83,7 @@ export class CacheReader {
       return Promise.resolve(decodeAnswer(definition, key, here))
     } catch (error) {
       const request = readRequestOf(definition, key, readOptions ?? readOptionsOf(definition, options))
-      const loaded = this.#deps.readCoalescer.loadInstead(error, request, waitLimitsOf(options, this.#deps.clock))
+      const loaded = this.#deps.readCoalescer.loadIfUndecodable(error, request, waitLimitsOf(options, this.#deps.clock))
       return loaded.then(answer => decodeAnswer(definition, key, answer))
     }
   }
@@ -167,7 +167,7 @@ export class CacheReader {
     try {
       return decode(definition, key, answer)
     } catch (error) {
-      return decode(definition, key, await this.#deps.readCoalescer.loadInstead(error, request, limits))
+      return decode(definition, key, await this.#deps.readCoalescer.loadIfUndecodable(error, request, limits))
     }
   }
 

@@ -144,7 +144,7 @@ export class CacheWriter {
   /** Returns synchronously if this member could apply the write alone. The caller marks its wait as `awaited`. */
   #write(definition: CacheDefinition, write: Write, options: SetOptions | undefined): Written | Promise<Written> {
     const mayBeNow = options?.signal === undefined && definition.writer === undefined
-    const made = mayBeNow ? this.#deps.writeClient.now(definition, write) : undefined
+    const made = mayBeNow ? this.#deps.writeClient.tryWriteSync(definition, write) : undefined
     definition.counters.writes++
     return made ?? sendWrite(this.#deps, definition, write, options)
   }

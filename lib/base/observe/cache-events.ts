@@ -9,7 +9,7 @@
 import type { MeshError } from '../errors.ts'
 import type { Cancel, Clock, Detach } from '../ports/runtime.ts'
 import { recordOf } from './cache-counters.ts'
-import { tellEach } from './events.ts'
+import { notifyEach } from './events.ts'
 import type { Stats } from './stats.ts'
 
 /** The events by name. Keys are encoded. */
@@ -53,7 +53,7 @@ export class CacheEventBus {
     }
   }
 
-  tell<E extends keyof CacheEventMap>(event: E, namespace: string, what: CacheEventMap[E]): void {
+  emit<E extends keyof CacheEventMap>(event: E, namespace: string, what: CacheEventMap[E]): void {
     const listeners = this.#listeners[event]
     // A cache without a listener must not use up the capacity for the events of others.
     if (![...listeners].some(({ wants }) => wants(namespace))) return
@@ -62,7 +62,7 @@ export class CacheEventBus {
       return
     }
     this.#pending.push(() =>
-      tellEach(listeners, ({ wants, tell }) => {
+      notifyEach(listeners, ({ wants, tell }) => {
         if (wants(namespace)) tell(what as never)
       })
     )

@@ -32,12 +32,12 @@ export class Emitter<Map extends object> {
 
   emit<E extends keyof Map>(event: E, value: Map[E]): void {
     const listeners = this.#listeners.get(event)
-    if (listeners !== undefined) tellEach(listeners, listener => listener(value as never))
+    if (listeners !== undefined) notifyEach(listeners, listener => listener(value as never))
   }
 }
 
 /** A listener that is added during the call gets only later events. Otherwise one that re-adds itself would loop. */
-export function tellEach<Listener>(listeners: ReadonlySet<Listener>, tell: (listener: Listener) => void): void {
+export function notifyEach<Listener>(listeners: ReadonlySet<Listener>, tell: (listener: Listener) => void): void {
   for (const listener of [...listeners]) if (listeners.has(listener)) tell(listener)
 }
 

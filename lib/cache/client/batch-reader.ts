@@ -58,7 +58,7 @@ const ITEM_BYTES = 32
 
 export interface BatchReaderDeps extends Pick<Context, 'clock' | 'client' | 'topology' | 'timeoutMs'> {
   readonly primary: Pick<Primary, 'isAbsent'>
-  readonly readCoalescer: Pick<ReadCoalescer, 'read' | 'readHere' | 'loadInstead'>
+  readonly readCoalescer: Pick<ReadCoalescer, 'read' | 'readHere' | 'loadIfUndecodable'>
   readonly near: Pick<NearCacheManager, 'granted'>
   readonly monotonicReads: MonotonicReads
   readonly callTracker: CallTracker
@@ -223,7 +223,7 @@ export class BatchReader {
     const { readCoalescer } = this.#deps
     const readFromMesh = () =>
       request.keepsNear ? request.nearFirstReader.read(single, request, from) : readCoalescer.read(single, request)
-    const read = undecodable ? readCoalescer.loadInstead(undecodable, single, request) : readFromMesh()
+    const read = undecodable ? readCoalescer.loadIfUndecodable(undecodable, single, request) : readFromMesh()
     const result = await read.catch((error: unknown) => ({ error }))
     return result === undefined || 'error' in result ? result : decodeResult(request, index, result)
   }

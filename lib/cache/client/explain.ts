@@ -12,14 +12,14 @@ import { freshUntil } from '../../store/lifetime.ts'
 import type { StoredRecord } from '../../store/record.ts'
 import type { Store } from '../../store/store.ts'
 import { stampMs, versionText } from '../../store/version.ts'
-import type { LoadBackoffs } from '../loading/back-off.ts'
-import { backOffText } from '../loading/load-result-handler.ts'
+import type { LoadBackoffs } from '../loading/backoff.ts'
+import { backoffText } from '../loading/load-result-handler.ts'
 import type { LoadRules } from '../loading/load-rules.ts'
 import type { SingleFlight } from '../loading/single-flight.ts'
 import type { OriginGates } from '../origin-limit/gate.ts'
 import { notPrimary } from '../primary/read-handler.ts'
-import { askMember } from './ask-member.ts'
 import { unexpected } from './call-errors.ts'
+import { requestWithRetry } from './request-with-retry.ts'
 
 /** The state of a key, as its primary knows it. All times are comparable with `Date.now()` of the primary. */
 export interface Explanation {
@@ -93,10 +93,10 @@ export class Explainer {
     )
   }
 
-  async ask(definition: CacheDefinition, key: string, timeoutMs: number): Promise<Explanation> {
+  async explain(definition: CacheDefinition, key: string, timeoutMs: number): Promise<Explanation> {
     const { topology, gates } = this.#deps
     const partition = topology.partitionOf(definition.namespace, key)
-    const { member: primary, reply } = await askMember(this.#deps, {
+    const { member: primary, reply } = await requestWithRetry(this.#deps, {
       cache: definition,
       timeoutMs,
       target: () => topology.primaryOf(partition),
@@ -160,7 +160,7 @@ export class Explainer {
     if (backOff === undefined) return undefined
     const { failures, leftMs } = backOff
     // The further lines hold the error of the loader, for callers. The first line is enough here.
-    const [why = ''] = backOffText(backOff).split('\n', 1)
+    const [why = ''] = backoffText(backOff).split('\n', 1)
     return { failures, leftMs, why }
   }
 }

@@ -75,7 +75,7 @@ export class BackupClient {
     if (why === 'slow' && !(hasCurrentBackups(read.request.definition) && budget.spend())) return undefined
     stats.readsHedgedTotal++
     const terms = { mayLoad: false, hasOtherBackup: () => true }
-    const call = this.ask(peer, read, terms, reply => {
+    const call = this.read(peer, read, terms, reply => {
       if (isValue(reply)) onValue(reply)
     })
     return () => {
@@ -95,7 +95,7 @@ export class BackupClient {
    * Reads from one backup, and returns the call. If the backup is this member, there is no call, and `onReply` runs
    * synchronously.
    */
-  ask(
+  read(
     peer: PeerId,
     read: OpenRead,
     { mayLoad, hasOtherBackup }: BackupReadTerms,
@@ -248,7 +248,7 @@ export class Failover {
         this.#read.callEnded()
         resolve(reply)
       }
-      this.#read.setCurrentCall(this.#deps.backupClient.ask(peer, this.#read, terms, onReply))
+      this.#read.setCurrentCall(this.#deps.backupClient.read(peer, this.#read, terms, onReply))
     })
   }
 }

@@ -25,13 +25,13 @@ export class MetricsCollector<Report extends object> {
   }
 
   /** Members that do not answer in time are left out. */
-  async ofAll(peers: readonly PeerId[], timeoutMs: number): Promise<Report[]> {
+  async collect(peers: readonly PeerId[], timeoutMs: number): Promise<Report[]> {
     const reports = await Promise.all(peers.map(peer => this.#requestReport(peer, timeoutMs)))
     return [this.#deps.own(), ...reports.flatMap(report => report ?? [])]
   }
 
   async #requestReport(peer: PeerId, timeoutMs: number): Promise<Report | undefined> {
-    const reply = await this.#deps.client.ask(peer, { type: 'report' }, { timeoutMs })
+    const reply = await this.#deps.client.request(peer, { type: 'report' }, { timeoutMs })
     return reply.type === 'reported' ? reportOf(reply.json) : undefined
   }
 }

@@ -37,7 +37,7 @@ import type { MessageOf, Reply } from '../../cluster/rpc/messages.ts'
 import type { ReadLeaseGrant } from '../../cluster/rpc/near-messages.ts'
 import { type CacheDefinition, mayBeStale } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
-import { asksFirst } from '../../store/region-mode.ts'
+import { fetchesFromRegions } from '../../store/region-mode.ts'
 import type { LeasedLoadRunner, LeasedResult } from '../loading/leased-load-runner.ts'
 import { type FailedMember, isLoaderFailure, type Loader, loadErrorOf } from '../loading/load-result.ts'
 import type { FetchedValue } from '../near-cache/copy-table.ts'
@@ -189,7 +189,7 @@ export class PendingRead implements OpenRead {
     if (this.#isLoadingHere) return true
     const call = this.#call
     if (call === undefined || !this.#deps.topology.isHealthy(call.peer)) return false
-    return call.waits > 0 || call.peer === this.#overloadedAt || call.hasMovedUp()
+    return call.waits > 0 || call.peer === this.#overloadedAt || call.hasPeerProgressed()
   }
 
   setCurrentCall(call: OpenCall | undefined, onWithdraw?: Cancel): void {
@@ -303,7 +303,7 @@ export class PendingRead implements OpenRead {
     const { topology } = this.#deps
     if (topology.state === 'left') return this.#meshFailed(topology.leftError())
     // The read may have begun before this member noticed that it is on the smaller side of a split.
-    if (!topology.hearsEnough()) return this.#failed(topology.tooFewMembers())
+    if (!topology.hasMinMembers()) return this.#failed(topology.tooFewMembers())
     // Look the primary up again, because it may have changed while the backups were tried.
     const primary = topology.primaryOf(this.partition)
     if (primary === undefined || !topology.isReachable(primary))
@@ -523,7 +523,7 @@ export class PendingRead implements OpenRead {
    */
   #keepOpenForLease(): void {
     const { clock, staying } = this.#deps
-    const mayBeLate = this.#call?.waits === 0 || asksFirst(this.request.definition.regions)
+    const mayBeLate = this.#call?.waits === 0 || fetchesFromRegions(this.request.definition.regions)
     if (!mayBeLate || staying.size >= KEPT_OPEN_MAX) return this.withdraw()
     staying.add(this)
     clock.after(this.attemptMs, () => {

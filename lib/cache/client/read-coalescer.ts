@@ -57,7 +57,7 @@ export class ReadCoalescer {
     this.#deps = { ...deps, decodePacer: new DecodePacer(deps.clock), fallbackDeadlines, staying: new Set() }
   }
 
-  get isHandingOut(): boolean {
+  get hasQueuedCallers(): boolean {
     return this.#deps.decodePacer.waitingCallers > 0
   }
 
@@ -101,7 +101,7 @@ export class ReadCoalescer {
    * Otherwise rejects with `error`. The result is not stored, because two releases with different codecs would replace
    * each other's value at each read (requests.md Q4).
    */
-  loadInstead(error: unknown, request: ReadRequest, limits: WaitLimits): Promise<Answer | undefined> {
+  loadIfUndecodable(error: unknown, request: ReadRequest, limits: WaitLimits): Promise<Answer | undefined> {
     if (!(error instanceof Undecodable) || request.loader === undefined) return Promise.reject(error)
     warnUndecodable(this.#deps.throttledLog, error)
     return this.read({ ...request, freshness: 'fresh', isLocal: true }, limits)
@@ -256,7 +256,7 @@ export class NearFirstReader {
     }
     // If there was a copy, its read lease has probably expired. Only a read that keeps its reply renews the lease,
     // which also covers the other copies from that primary.
-    return from !== 'primary' && (hadCopy || near.wantsNext())
+    return from !== 'primary' && (hadCopy || near.shouldKeepNext())
   }
 
   #nearOf(definition: CacheDefinition): NearCache | undefined {

@@ -162,9 +162,9 @@ export function answerOf(
  */
 export class MonotonicReads {
   #stamps: Float64Array | undefined
-  readonly #clock: Pick<MeshClock, 'knows'>
+  readonly #clock: Pick<MeshClock, 'hasReached'>
 
-  constructor(clock: Pick<MeshClock, 'knows'>) {
+  constructor(clock: Pick<MeshClock, 'hasReached'>) {
     this.#clock = clock
   }
 
@@ -176,7 +176,7 @@ export class MonotonicReads {
 
   seenStamp({ partition, request }: OpenRead): number {
     const stamp = this.#stamps?.[slotOf(partition, request.definition.backups)] ?? 0
-    return this.#clock.knows(stamp) ? stamp : 0
+    return this.#clock.hasReached(stamp) ? stamp : 0
   }
 }
 

@@ -36,8 +36,8 @@ import type { Store } from '../../store/store.ts'
 import type { InvalidationBroadcaster } from '../near-cache/invalidation-broadcaster.ts'
 import { tombstonesOf } from '../primary/clear-handler.ts'
 import { KEYS_PER_PAGE } from '../primary/scan-handler.ts'
-import { type AskDeps, askMember } from './ask-member.ts'
 import { listOf, type Names, noDataMember, overloaded, unexpected } from './call-errors.ts'
+import { type AskDeps, requestWithRetry } from './request-with-retry.ts'
 
 /** Maximum number of members from which one round requests a page. It bounds the waste if a caller stops early. */
 const PAGES_AT_ONCE_MAX = 16
@@ -144,7 +144,7 @@ export class ScatterGather {
   ): Promise<number | undefined> {
     const { topology } = this.#deps
     const isPresent = (): boolean => topology.dataMembers().some(other => processOf(other) === processOf(member))
-    const answer = await askMember(this.#deps, {
+    const answer = await requestWithRetry(this.#deps, {
       cache: definition,
       timeoutMs,
       target: () => (isPresent() ? member.id : null),
@@ -250,7 +250,7 @@ export class ScatterGather {
       return { type: 'keys', namespace, prefix, viewHash: topology.viewHash(), partition: first }
     }
     const target = (): PeerId | undefined => topology.primaryOf(first)
-    const { reply } = await askMember(this.#deps, { cache: definition, target, timeoutMs, requestTo })
+    const { reply } = await requestWithRetry(this.#deps, { cache: definition, target, timeoutMs, requestTo })
     if (reply.type !== 'page') throw unexpected(definition, reply)
     // A previous primary may have listed a partition already.
     const newKeys = reply.keys.filter(key => unseen.has(topology.partitionOf(namespace, key)))

@@ -19,8 +19,8 @@ import type { PeerId } from '../../base/ports/transport.ts'
 import { ACKS_ALL, MEMBERS_MAX } from '../../cluster/rpc/fields.ts'
 import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
-import { type AskDeps, askMember } from './ask-member.ts'
 import { isNoAnswer, listOf, type Names, unexpected } from './call-errors.ts'
+import { type AskDeps, requestWithRetry } from './request-with-retry.ts'
 
 /** Maximum number of departed members that one error lists. */
 const NAMED_MAX = 16
@@ -169,7 +169,7 @@ export class UnconfirmedWrites {
     backupAcks: number,
     timeoutMs: number
   ): Promise<AckCount | null> {
-    const answer = await askMember(this.#deps, {
+    const answer = await requestWithRetry(this.#deps, {
       cache,
       timeoutMs,
       target: () => (this.#hasDeparted(primary) ? null : primary.id),

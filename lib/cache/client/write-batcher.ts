@@ -10,7 +10,7 @@ import type { PeerId } from '../../base/ports/transport.ts'
 import { CHANGES_MAX } from '../../cluster/rpc/change-messages.ts'
 import type { CallFailed } from '../../cluster/rpc/client.ts'
 import { changeBytes } from '../../cluster/rpc/frame.ts'
-import type { ChangeAnswer, MessageOf, SignedChange } from '../../cluster/rpc/messages.ts'
+import type { ChangeAnswer, ChangeWithId, MessageOf } from '../../cluster/rpc/messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import type { Claim, WriteLimiter } from './write-limiter.ts'
 
@@ -37,7 +37,7 @@ export interface SendTerms {
 interface OpenRequest {
   readonly peer: PeerId
   readonly endMs: number
-  readonly changes: SignedChange[]
+  readonly changes: ChangeWithId[]
   readonly claims: Claim[]
   /** The callback of each change, by its index in `changes`. Undefined once it has been called. */
   readonly onEnds: (OnEnd | undefined)[]
@@ -63,7 +63,7 @@ export class WriteBatcher {
   }
 
   /** `onEnd` is called once. */
-  send(peer: PeerId, change: SignedChange, { endMs, claim }: SendTerms, onEnd: OnEnd): void {
+  send(peer: PeerId, change: ChangeWithId, { endMs, claim }: SendTerms, onEnd: OnEnd): void {
     const bytes = changeBytes(change)
     const request = this.#requestFor(peer, bytes, endMs)
     request.changes.push(change)
@@ -120,6 +120,6 @@ export class WriteBatcher {
   }
 }
 
-function isBehind({ change }: SignedChange): boolean {
+function isBehind({ change }: ChangeWithId): boolean {
   return 'origin' in change && change.origin === 'behind'
 }

@@ -111,9 +111,9 @@ export class LeasedLoadRunner {
     const { clock, client, links } = this.#deps
     const isSent = sent.then(() => true)
     for (let silentIntervals = 0; silentIntervals < SILENT_INTERVALS_MAX; ) {
-      const lastReceivedMs = links.heardAtMs(primary)
+      const lastReceivedMs = links.lastReceivedAtMs(primary)
       if (await within(clock, client.answersWithinMs(primary) / SILENT_INTERVALS_MAX, isSent)) return
-      silentIntervals = links.heardAtMs(primary) > lastReceivedMs ? 0 : silentIntervals + 1
+      silentIntervals = links.lastReceivedAtMs(primary) > lastReceivedMs ? 0 : silentIntervals + 1
     }
   }
 

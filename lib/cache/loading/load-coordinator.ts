@@ -301,7 +301,7 @@ export class LoadCoordinator {
     if (!load.isOpen || load.hasRequestedOutside || load.reason === 'stale') return false
     load.hasRequestedOutside = true
     let hasEnded = false
-    const cancel = loadRules.askOutside(load, result => {
+    const cancel = loadRules.requestFromOutside(load, result => {
       hasEnded = true
       load.stop = doNothing
       if (result !== undefined) this.#resultHandler.finish(load, result)

@@ -24,7 +24,7 @@ import { expiryFrom, freshUntil } from '../../store/lifetime.ts'
 import type { StoredRecord } from '../../store/record.ts'
 import type { Store } from '../../store/store.ts'
 import { stampMs } from '../../store/version.ts'
-import type { LoadBackoff, LoadBackoffs } from './back-off.ts'
+import type { LoadBackoff, LoadBackoffs } from './backoff.ts'
 import { isLoaderFailure, isOriginAnswer, type LoadResult, refused } from './load-result.ts'
 import type { LoadRules } from './load-rules.ts'
 import type { PendingLoad, SingleFlight, Waiter } from './single-flight.ts'
@@ -82,7 +82,7 @@ export class LoadResultHandler {
     if (backoff === undefined) return false
     stats.loadsBackedOffTotal++
     keyHistory.note(namespace, key, `not loaded: its last load failed, ${Math.ceil(backoff.leftMs)} ms left`)
-    respond(this.withoutLoad(request, refused('ERR_MESH_BACKOFF', backOffText(backoff)), backoff.last.failedAt))
+    respond(this.withoutLoad(request, refused('ERR_MESH_BACKOFF', backoffText(backoff)), backoff.last.failedAt))
     return true
   }
 
@@ -269,7 +269,7 @@ export class LoadResultHandler {
   #localResultOf(namespace: string, key: string): LocalResult | undefined {
     const { clock, meshClock, store } = this.#deps
     const known = this.#localResults.size === 0 ? undefined : this.#localResults.get(recordName(namespace, key))
-    if (known === undefined || !meshClock.knows(known.stamp)) return undefined
+    if (known === undefined || !meshClock.hasReached(known.stamp)) return undefined
     if (store.tombstoneOver({ namespace, key, lifetime: known.result.keep }, known.stamp) !== undefined)
       return undefined
     const ageMs = clock.monotonic() - known.atMs
@@ -364,7 +364,7 @@ export function emitLoad(
   { negative, loadMs }: LoadResult
 ): void {
   if (cacheEvents.hasSubscribers.load && loadMs !== undefined && !negative)
-    cacheEvents.tell('load', namespace, { key, ms: loadMs })
+    cacheEvents.emit('load', namespace, { key, ms: loadMs })
 }
 
 /** The reply for a stored value. With a `readLease`, the reader may keep it. With a `lease`, it loads a new one. */
@@ -384,7 +384,7 @@ export function storedReply(
 /**
  * Whether a read may be served this value: it is fresh, or it is stale and the read and its stale window allow that.
  */
-export function isGoodEnough(
+export function isFreshEnough(
   { lifetime }: StoredRecord,
   { mode, freshness }: Pick<MessageOf<'read'>, 'mode' | 'freshness'>,
   nowMs: number
@@ -393,7 +393,7 @@ export function isGoodEnough(
   return freshness === 'usual' && (mode === 'stored' || lifetime.revalidateUntilMs > nowMs)
 }
 
-export function backOffText({ failures, leftMs, last }: LoadBackoff): string {
+export function backoffText({ failures, leftMs, last }: LoadBackoff): string {
   const loads = failures === 1 ? 'The last load of this key' : `The last ${failures} loads of this key`
   const reason = last.code === 'ERR_MESH_LOAD' ? decodeFailure(last.failure).message : last.failure
   const why = cutText(reason.replaceAll('\n', ' '), 500)

@@ -24,7 +24,7 @@ import type { Runtime } from '../../cluster/rpc/runtime.ts'
 import {
   type CacheDefinition,
   type Entry,
-  keepTermsOf,
+  lifetimeTermsOf,
   type StoreChoice,
   tagsOf,
   type Version
@@ -197,7 +197,7 @@ export function loaded(deps: LoadDeps, run: LoadRun, value: unknown, chosen: Sto
       ttlMs: fits(deps, definition, uncompressedLength(bytes))
         ? jittered(deps, definition, keepMs)
         : Math.min(0, keepMs),
-      keep: keepTermsOf(negative ? undefined : definition, tags),
+      keep: lifetimeTermsOf(negative ? undefined : definition, tags),
       backups: definition.backups,
       loadMs
     }

@@ -11,7 +11,7 @@ export interface LoadRules {
   /** False only if the origin certainly does not have the key. Such a key is not loaded. */
   mayExist(namespace: string, key: string): boolean
   /** False while changes from outside this mesh may still be in flight. A key filter must not deny any key then. */
-  isInformed(): boolean
+  hasAllForeignChanges(): boolean
   /** True if the latest write of the key has not reached the origin yet, so that a load would return the old value. */
   isOriginWritePending(namespace: string, key: string): boolean
   /** Calls `onEnd` when the pending write has completed or the key has moved. Undefined if no write is pending. */
@@ -20,16 +20,16 @@ export interface LoadRules {
    * Requests the value from outside this mesh, and calls `onEnd` with it, or with undefined if there is none. Returns
    * undefined if it makes no request.
    */
-  askOutside(target: RecordKey, onEnd: (result: LoadResult | undefined) => void): Cancel | undefined
+  requestFromOutside(target: RecordKey, onEnd: (result: LoadResult | undefined) => void): Cancel | undefined
   /** The maximum TTL of a value whose load began at `beganMs`. It is short if a database replica may have lagged. */
   ttlMsMax(target: TombstoneTarget, beganMs: number): number
 }
 
 export const PLAIN_LOADS: Readonly<LoadRules> = {
   mayExist: () => true,
-  isInformed: () => true,
+  hasAllForeignChanges: () => true,
   isOriginWritePending: () => false,
   whenWritten: () => undefined,
-  askOutside: () => undefined,
+  requestFromOutside: () => undefined,
   ttlMsMax: () => Number.POSITIVE_INFINITY
 }

@@ -134,7 +134,7 @@ export class LoaderRunner {
     counters.loadEnded(reason, name, result.loadMs)
     if (name !== 'failed' && name !== 'timeout') return
     const error = loadErrorOf(result, definition, key, { id: self })
-    cacheEvents.tell('loadError', namespace, { key: encodedKey, error })
+    cacheEvents.emit('loadError', namespace, { key: encodedKey, error })
     throttledLog.warn({ err: error, type: `loads of ${cache}`, code: 'CACHEMESH_LOADS_FAILED' }, error.message)
   }
 }
@@ -281,7 +281,7 @@ class LoaderCall {
     this.#beganMs = beganMs
     const call = (within: Within) =>
       callInTime(this.#deps, this.#definition, this.#aborter, async () => this.#callLoader(within))
-    const over = (tracing.load.hasSubscribers ? tracing.load.trace(this.#traceContext(), call) : call(directly))
+    const outcome = (tracing.load.hasSubscribers ? tracing.load.trace(this.#traceContext(), call) : call(directly))
       .then(results => {
         if (Array.isArray(results) || results instanceof Map) results.forEach(disregard)
         // Without one result for each key, it is unclear which result belongs to which key.
@@ -295,7 +295,7 @@ class LoaderCall {
     const abort = (): void => {
       void Promise.resolve().then(() => this.#aborter.abort(new Error(ABORTED.failure)))
     }
-    return { over, abort }
+    return { outcome, abort }
   }
 
   #traceContext(): TraceContext {

@@ -195,7 +195,7 @@ export interface HotKey {
 export interface HotKeyTrackerDeps {
   readonly topology: Pick<Topology, 'isPrimaryOf'>
   readonly clock: Clock
-  readonly cacheEvents: Pick<CacheEventBus, 'tell'>
+  readonly cacheEvents: Pick<CacheEventBus, 'emit'>
 }
 
 /**
@@ -213,7 +213,7 @@ export class HotKeyTracker {
   constructor(deps: HotKeyTrackerDeps) {
     this.#deps = deps
     this.#heavyHitters = new HeavyHitters(({ namespace, key, perSecond }) =>
-      deps.cacheEvents.tell('hot', namespace, { key, perSecond })
+      deps.cacheEvents.emit('hot', namespace, { key, perSecond })
     )
   }
 

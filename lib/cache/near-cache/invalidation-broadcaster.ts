@@ -63,7 +63,7 @@ export class InvalidationBroadcaster {
 
   #publish(): void {
     if (this.#size === 0) return
-    this.#gossip.tell({ keys: this.#keys, tombstones: this.#tombstones })
+    this.#gossip.publish({ keys: this.#keys, tombstones: this.#tombstones })
     this.#keys = []
     this.#tombstones = []
     this.#units = 0

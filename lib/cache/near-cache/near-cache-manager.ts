@@ -356,7 +356,7 @@ export class NearCacheManager {
     this.#tombstones.added++
     const { cacheEvents } = this.#deps
     if (cacheEvents.hasSubscribers.invalidate)
-      cacheEvents.tell('invalidate', namespace, kind === 'tag' ? { tag: text } : { clear: true })
+      cacheEvents.emit('invalidate', namespace, kind === 'tag' ? { tag: text } : { clear: true })
   }
 
   /**
@@ -370,7 +370,7 @@ export class NearCacheManager {
     const result = change()
     const hasEnded = hadValue && !near.hasValue(key)
     if (hasEnded && topology.primaryOfKey(namespace, key) !== topology.self)
-      cacheEvents.tell('invalidate', namespace, { key })
+      cacheEvents.emit('invalidate', namespace, { key })
     return result
   }
 }

@@ -322,7 +322,7 @@ export class ReadLeaseManager {
   // ── waiting for holders ──
 
   /** Whether a write of this key can complete without waiting for any holder. */
-  isFree(namespace: string, key: string): boolean {
+  hasNoHolders(namespace: string, key: string): boolean {
     if (this.#leases.size === 0) return true
     const isHeld = (version: string): boolean => this.#heldKey(version, key) !== undefined
     const isHeldInAnyVersion = isHeld(namespace) || this.#deps.versions.othersOf(namespace).some(isHeld)

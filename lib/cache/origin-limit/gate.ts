@@ -30,7 +30,7 @@ export type Urgency = 'user' | 'refresh'
 
 /** A running call of the origin. `over` resolves when it has settled or timed out. */
 export interface OriginCall {
-  readonly over: Promise<'ok' | 'failed'>
+  readonly outcome: Promise<'ok' | 'failed'>
   abort(): void
 }
 
@@ -60,7 +60,7 @@ export interface GateState {
 }
 
 interface GateDeps extends Pick<Runtime, 'clock' | 'stats'> {
-  readonly permits: Pick<OriginPermits, 'ask' | 'canAsk' | 'evenShare' | 'freeCalls'>
+  readonly permits: Pick<OriginPermits, 'request' | 'isCoordinatorHealthy' | 'evenShare' | 'freeCalls'>
 }
 
 export class OriginGates {
@@ -151,7 +151,7 @@ class Gate {
     const start = inThisContext<(outcome: CallOutcome) => void>(end => {
       if (isAborted) return end('aborted')
       running = begin()
-      void running.over.then(outcome => end(isAborted ? 'aborted' : outcome))
+      void running.outcome.then(outcome => end(isAborted ? 'aborted' : outcome))
     })
     const call: QueuedCall = { number: 0, urgency, start, refuse, cancelTimer: () => {} }
     this.#enqueue(call, urgency)
@@ -209,7 +209,7 @@ class Gate {
 
   /** Starts the calls that need no permit, and requests permits for the others. */
   #dispatch(): void {
-    const canAsk = this.#deps.permits.canAsk(this.definition)
+    const canAsk = this.#deps.permits.isCoordinatorHealthy(this.definition)
     this.#startWithoutPermits(canAsk)
     if (!canAsk) return
     const lacking = Math.min(this.queued, this.definition.loadConcurrency) - this.#permitRequests
@@ -236,7 +236,7 @@ class Gate {
       else if ('end' in answer) this.#startNext(answer)
       else this.#onBreakerOpen(answer.retryAfterMs)
     }
-    this.#deps.permits.ask(this.definition, onAnswer, () => this.#dispatch())
+    this.#deps.permits.request(this.definition, onAnswer, () => this.#dispatch())
   }
 
   #startNext(permit: Permit | undefined): void {

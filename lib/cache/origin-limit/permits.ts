@@ -76,7 +76,7 @@ export class OriginPermits {
     return Math.max(1, Math.floor(loadConcurrency / Math.max(1, this.#deps.topology.members().length)))
   }
 
-  canAsk({ namespace }: CacheDefinition): boolean {
+  isCoordinatorHealthy({ namespace }: CacheDefinition): boolean {
     const { topology } = this.#deps
     const coordinator = topology.primaryOfKey(namespace, COORDINATOR_KEY)
     return coordinator !== undefined && (coordinator === topology.self || topology.isHealthy(coordinator))
@@ -85,7 +85,7 @@ export class OriginPermits {
   /**
    * Requests a permit. `onSilent` is called if the coordinator seems to be dead, although its reply may still arrive.
    */
-  ask(definition: CacheDefinition, onAnswer: (answer: PermitAnswer) => void, onSilent: () => void): void {
+  request(definition: CacheDefinition, onAnswer: (answer: PermitAnswer) => void, onSilent: () => void): void {
     const { self, client, topology } = this.#deps
     const { namespace, loadConcurrency, breakerFailures, breakerOpenMs, loadTimeoutMs } = definition
     const coordinatorNow = (): PeerId => topology.primaryOfKey(namespace, COORDINATOR_KEY) ?? self

@@ -15,7 +15,7 @@ import type { Context } from '../../cluster/topology/context.ts'
 import type { Replicator } from '../../replication/replicator.ts'
 import { freshUntil } from '../../store/lifetime.ts'
 import type { Store } from '../../store/store.ts'
-import { isGoodEnough, storedReply } from '../loading/load-result-handler.ts'
+import { isFreshEnough, storedReply } from '../loading/load-result-handler.ts'
 import type { Primary } from './primary.ts'
 
 export interface BackupReadHandlerDeps extends Pick<Context, 'meshClock' | 'server'> {
@@ -45,7 +45,7 @@ export class BackupReadHandler {
     const isRecent = found.stamp >= seenStamp || replicator.copiedUpTo(found.partition) >= seenStamp
     if (!isRecent) return undefined
     const nowMs = meshClock.now()
-    return isGoodEnough(found, request, nowMs) ? storedReply(found, freshUntil(found) <= nowMs) : undefined
+    return isFreshEnough(found, request, nowMs) ? storedReply(found, freshUntil(found) <= nowMs) : undefined
   }
 
   /** Whether this member holds a later version of the key than `stamp`. */

@@ -13,10 +13,10 @@ import type {
   ChangeAnswer,
   ChangeOf,
   ChangeResult,
-  MessageOf,
-  SignedChange
+  ChangeWithId,
+  MessageOf
 } from '../../cluster/rpc/messages.ts'
-import { keepTermsOf } from '../../cluster/topology/cache-definition.ts'
+import { lifetimeTermsOf } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import type { Replicator } from '../../replication/replicator.ts'
 import {
@@ -74,7 +74,7 @@ export interface Mark {
 
 export const OWN_CHANGE: Mark = { isForRegions: true }
 
-export interface Made<Reply = ChangeResult> {
+export interface Applied<Reply = ChangeResult> {
   readonly reply: Reply
   /** Undefined if nothing was written. */
   readonly record: StoredRecord | undefined
@@ -89,7 +89,7 @@ export interface ChangeRules {
    * Applies a change that the core does not implement, or that also goes to the origin. Undefined if the change belongs
    * to another feature.
    */
-  make?(change: Change): Made | undefined
+  apply?(change: Change): Applied | undefined
   /** Refuses a change that depends on the old value, if that value may still be in flight. */
   refusal?(namespace: string): ChangeAnswer | undefined
   /** Called for the retry of a change that this or another member has applied. A refusal replaces the saved reply. */
@@ -105,7 +105,7 @@ export interface ChangeRules {
 export interface ChangeQueue {
   mustWait(peer: PeerId, change: Change): boolean
   /** False if the queue is full. */
-  add(peer: PeerId, signed: SignedChange, make: () => void): boolean
+  add(peer: PeerId, signed: ChangeWithId, make: () => void): boolean
 }
 
 export interface ChangeApplierDeps
@@ -128,7 +128,7 @@ export class ChangeApplier {
     this.rowVersions = new RowVersions(deps)
   }
 
-  make(change: Change, mark: Mark): Made {
+  apply(change: Change, mark: Mark): Applied {
     if ('origin' in change && change.origin !== 'none') return this.#applyByFeature(change)
     switch (change.type) {
       case 'write':
@@ -146,33 +146,35 @@ export class ChangeApplier {
     }
   }
 
-  #applyByFeature(change: Change): Made {
+  #applyByFeature(change: Change): Applied {
     for (const rules of this.#deps.changeRules) {
-      const made = rules.make?.(change)
+      const made = rules.apply?.(change)
       if (made !== undefined) return made
     }
     throw new Error(`This member was built without the feature for this ${change.type}.`)
   }
 
-  write(request: ChangeOf<'write'>, mark = OWN_CHANGE): Made<MessageOf<'written' | 'tooLarge'>> {
+  write(request: ChangeOf<'write'>, mark = OWN_CHANGE): Applied<MessageOf<'written' | 'tooLarge'>> {
     const { namespace, key, bytes, ttlMs, keep } = request
     const expiry = this.#expiryIn(ttlMs, keep)
     const excess = this.excess(namespace, key, bytes, expiry)
-    if (excess !== undefined) return only(excess)
-    const record = isEndedWrite(request) ? this.delete(request, mark) : this.put(request, 'value', bytes, expiry, mark)
+    if (excess !== undefined) return replyOnly(excess)
+    const record = isExpiredWrite(request)
+      ? this.delete(request, mark)
+      : this.put(request, 'value', bytes, expiry, mark)
     return { reply: { type: 'written', stamp: record.stamp }, record }
   }
 
   /** Writes a tombstone even if the key has no value here, because a load in flight may be about to store one. */
-  remove(request: ChangeOf<'remove'>, mark = OWN_CHANGE): Made<MessageOf<'removed'>> {
+  remove(request: ChangeOf<'remove'>, mark = OWN_CHANGE): Applied<MessageOf<'removed'>> {
     const stamp = this.rowVersions.stampOf(request)
-    if (stamp !== undefined) return only({ type: 'removed', existed: false, stamp })
+    if (stamp !== undefined) return replyOnly({ type: 'removed', existed: false, stamp })
     const made = this.#remove(request, mark)
     this.rowVersions.remember(request, made.reply.stamp)
     return made
   }
 
-  #remove(request: ChangeOf<'remove'>, mark: Mark): Made<MessageOf<'removed'>> {
+  #remove(request: ChangeOf<'remove'>, mark: Mark): Applied<MessageOf<'removed'>> {
     const found = this.valueAt(request)
     for (const rules of this.#deps.changeRules) rules.removing?.(request)
     // After a stall, a value that may be outdated is deleted outright. A soft delete would give it a new version, which
@@ -187,7 +189,7 @@ export class ChangeApplier {
    * Makes the value stale. It gets a new version, so that near caches, loads in flight and comparisons detect the
    * change (deletes.md T6).
    */
-  #soften(request: ChangeOf<'remove'>, found: StoredRecord, mark: Mark): Made<MessageOf<'removed'>> {
+  #soften(request: ChangeOf<'remove'>, found: StoredRecord, mark: Mark): Applied<MessageOf<'removed'>> {
     const nowMs = this.#deps.meshClock.now()
     const existed = freshUntil(found) > nowMs
     const expiry = softened(found, nowMs, this.#deps.versions.declared(request.namespace))
@@ -196,14 +198,14 @@ export class ChangeApplier {
     return { reply: { type: 'removed', existed, stamp: record.stamp }, record }
   }
 
-  compareAndSet(request: ChangeOf<'compareAndSet'>): Made<MessageOf<'compared' | 'tooLarge'>> {
+  compareAndSet(request: ChangeOf<'compareAndSet'>): Applied<MessageOf<'compared' | 'tooLarge'>> {
     const { namespace, key, bytes, ttlMs, keepTtl, keep } = request
     const found = this.valueAt(request)
-    if ((found?.stamp ?? 0) !== request.expectedStamp) return only({ type: 'compared', done: false, stamp: 0 })
+    if ((found?.stamp ?? 0) !== request.expectedStamp) return replyOnly({ type: 'compared', done: false, stamp: 0 })
     const expiry = keepTtl && found !== undefined ? expiryWithTags(found, keep) : this.#expiryIn(ttlMs, keep)
     const excess = this.excess(namespace, key, bytes, expiry)
-    if (excess !== undefined) return only(excess)
-    const record = isEndedWrite(request) ? this.delete(request) : this.put(request, 'value', bytes, expiry)
+    if (excess !== undefined) return replyOnly(excess)
+    const record = isExpiredWrite(request) ? this.delete(request) : this.put(request, 'value', bytes, expiry)
     return { reply: { type: 'compared', done: true, stamp: record.stamp }, record }
   }
 
@@ -212,10 +214,10 @@ export class ChangeApplier {
    * later expiry wins, so an earlier expiry needs a new version (clock.md C3). `supersedesUntilMs` needs none, because
    * it derives from older versions.
    */
-  #touch(request: ChangeOf<'touch'>): Made {
+  #touch(request: ChangeOf<'touch'>): Applied {
     const { store, versions } = this.#deps
     const touched = this.#planTouch(request)
-    if (touched === undefined) return only({ type: 'touched', existed: false })
+    if (touched === undefined) return replyOnly({ type: 'touched', existed: false })
     const { found, expiry } = touched
     const reply = { type: 'touched', existed: true } as const
     const regions = versions.regionsOf(request.namespace) ?? found.regions
@@ -243,7 +245,7 @@ export class ChangeApplier {
     const found = this.valueAt(request)
     // A stale value may come from a soft delete, and must not become fresh again.
     if (found === undefined || freshUntil(found) <= meshClock.now()) return undefined
-    const ofCache = keepTermsOf(versions.declared(request.namespace), NO_TAGS)
+    const ofCache = lifetimeTermsOf(versions.declared(request.namespace), NO_TAGS)
     const requested = expiryWithTtl(found, meshClock.now(), request.ttlMs, ofCache)
     const cutMs = found.expiresAtMs - requested.expiresAtMs
     const isSlight = cutMs > 0 && cutMs <= Math.min(request.ttlMs * TOUCH_SLACK_SHARE, TOUCH_SLACK_MS_MAX)
@@ -251,16 +253,16 @@ export class ChangeApplier {
   }
 
   /** Only the first `add` sets the TTL. If later ones extended it, the window of a rate limiter would never end. */
-  #add(request: ChangeOf<'add'>): Made {
+  #add(request: ChangeOf<'add'>): Applied {
     const { namespace, key, by, ttlMs } = request
     const found = this.valueAt(request)
     const before = found === undefined ? 0 : decodeCount(found.bytes)
     const expiry = found === undefined ? this.#expiryIn(ttlMs) : expiryWithTags(found)
     const { expiresAtMs } = expiry
-    if (!isExact(before + by)) return only({ type: 'added', done: false, value: before, expiresAtMs, stamp: 0 })
+    if (!isExact(before + by)) return replyOnly({ type: 'added', done: false, value: before, expiresAtMs, stamp: 0 })
     const bytes = encodeCount(before + by)
     const excess = this.excess(namespace, key, bytes, expiry)
-    if (excess !== undefined) return only(excess)
+    if (excess !== undefined) return replyOnly(excess)
     const record = this.put(request, 'value', bytes, expiry)
     return { reply: { type: 'added', done: true, value: before + by, expiresAtMs, stamp: record.stamp }, record }
   }
@@ -284,7 +286,7 @@ export class ChangeApplier {
   /** Writes a tombstone. */
   delete(target: Target, mark = OWN_CHANGE): StoredRecord {
     const { cacheEvents, tombstoneTtlMs } = this.#deps
-    if (cacheEvents.hasSubscribers.invalidate) cacheEvents.tell('invalidate', target.namespace, { key: target.key })
+    if (cacheEvents.hasSubscribers.invalidate) cacheEvents.emit('invalidate', target.namespace, { key: target.key })
     const bytes = mark.note === undefined ? NO_BYTES : new TextEncoder().encode(mark.note)
     return this.put(target, 'tombstone', bytes, this.#expiryIn(tombstoneTtlMs), mark)
   }
@@ -363,7 +365,7 @@ export class ChangeApplier {
  * Whether the change writes an already expired value, which deletes the previous one (deletes.md T1). This is how a
  * transaction deletes. A comparison that expects no value has nothing to delete.
  */
-export function isEndedWrite(change: Change): boolean {
+export function isExpiredWrite(change: Change): boolean {
   const mayReplace = change.type === 'write' || (change.type === 'compareAndSet' && change.expectedStamp !== 0)
   return mayReplace && change.ttlMs === ELAPSED_MS && change.origin === 'none'
 }
@@ -371,10 +373,10 @@ export function isEndedWrite(change: Change): boolean {
 /** Whether a command or a write has deleted the value. For a command, only the primary's reply shows that. */
 export function isDeleteInEffect(change: Change, reply: ChangeAnswer): boolean {
   if (reply.type === 'applied') return reply.effect === 'deleted'
-  return isEndedWrite(change) && (reply.type !== 'compared' || reply.done)
+  return isExpiredWrite(change) && (reply.type !== 'compared' || reply.done)
 }
 
 /** The result of a change that wrote nothing. */
-export function only<Reply>(reply: Reply): Made<Reply> {
+export function replyOnly<Reply>(reply: Reply): Applied<Reply> {
   return { reply, record: undefined }
 }

@@ -27,7 +27,7 @@ import type { StoredRecord } from '../../store/record.ts'
 import { sendsValues } from '../../store/region-mode.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
-import type { LoadBackoffs } from '../loading/back-off.ts'
+import type { LoadBackoffs } from '../loading/backoff.ts'
 import type { ReadLeaseManager } from '../near-cache/read-lease-manager.ts'
 import type { Primary } from './primary.ts'
 import { SYNCING_MS_MAX } from './scan-handler.ts'
@@ -35,7 +35,7 @@ import { SoftClearRunner } from './soft-clear-runner.ts'
 
 export interface ClearHandlerDeps extends Pick<Context, 'clock' | 'meshClock' | 'server' | 'stats' | 'topology'> {
   readonly primary: Pick<Primary, 'removeInVersion' | 'loadCoordinator' | 'derived'>
-  readonly replicator: Pick<Replicator, 'isSyncing' | 'whenReady' | 'confirm'>
+  readonly replicator: Pick<Replicator, 'isSyncing' | 'whenReady' | 'awaitAcks'>
   readonly readLeases: Pick<ReadLeaseManager, 'unconfirmedIn' | 'afterConfirmed'>
   readonly loadBackoffs: Pick<LoadBackoffs, 'cleared'>
   readonly store: Pick<Store, 'addRangeTombstone' | 'namesIn' | 'countOf' | 'record' | 'lastPosition'>
@@ -123,7 +123,7 @@ export class ClearHandler {
     if (removed.length > 0) respond({ type: 'waiting' })
     for (const { partition, namespace, key, backups } of removed) {
       const write = { namespace, key, backups, backupAcks: ACKS_ALL, position: store.lastPosition(partition) }
-      replicator.confirm(partition, write, SYNCING_MS_MAX, onEnd, () => {})
+      replicator.awaitAcks(partition, write, SYNCING_MS_MAX, onEnd, () => {})
     }
     onEnd()
   }

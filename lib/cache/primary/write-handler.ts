@@ -31,8 +31,8 @@ import type {
   ChangeAnswer,
   ChangeOf,
   ChangeResult,
-  MessageOf,
-  SignedChange
+  ChangeWithId,
+  MessageOf
 } from '../../cluster/rpc/messages.ts'
 import type { Respond } from '../../cluster/rpc/server.ts'
 import type { Context } from '../../cluster/topology/context.ts'
@@ -42,7 +42,7 @@ import type { Confirmed } from '../../replication/write-acks.ts'
 import type { Store } from '../../store/store.ts'
 import type { Invalidation } from '../near-cache/read-lease.ts'
 import type { ReadLeaseManager } from '../near-cache/read-lease-manager.ts'
-import { type ChangeQueue, type ChangeRules, isDeleteInEffect, isEndedWrite } from './change-applier.ts'
+import { type ChangeQueue, type ChangeRules, isDeleteInEffect, isExpiredWrite } from './change-applier.ts'
 import type { Primary } from './primary.ts'
 import { notPrimary } from './read-handler.ts'
 
@@ -55,11 +55,11 @@ const MISSING_MAX = 16
 
 export interface WriteHandlerDeps
   extends Pick<Context, 'meshClock' | 'outbox' | 'server' | 'stats' | 'topology' | 'versions'> {
-  readonly primary: Pick<Primary, 'perform' | 'changeApplier'>
+  readonly primary: Pick<Primary, 'apply' | 'changeApplier'>
   readonly dedupTable: DedupTable
-  readonly readLeases: Pick<ReadLeaseManager, 'isFree' | 'unconfirmedOf' | 'afterConfirmed'>
+  readonly readLeases: Pick<ReadLeaseManager, 'hasNoHolders' | 'unconfirmedOf' | 'afterConfirmed'>
   readonly store: Pick<Store, 'stampOf' | 'lastPosition'>
-  readonly replicator: Pick<Replicator, 'isSyncing' | 'isCaughtUp' | 'whenReady' | 'confirm'>
+  readonly replicator: Pick<Replicator, 'isSyncing' | 'isCaughtUp' | 'whenReady' | 'awaitAcks'>
   readonly changeRules: readonly ChangeRules[]
 }
 
@@ -71,7 +71,7 @@ export class WriteHandler {
    * Changes whose request has ended. They must not be applied any more: a retry may have been refused meanwhile, and
    * the caller may have received an error that says that nothing was written.
    */
-  readonly #withdrawn = new WeakSet<SignedChange>()
+  readonly #withdrawn = new WeakSet<ChangeWithId>()
 
   constructor(deps: WriteHandlerDeps) {
     this.#deps = deps
@@ -95,7 +95,7 @@ export class WriteHandler {
   }
 
   /** Queues a change for a later turn. If it throws then, the whole request fails, as for an immediate change. */
-  #defer(queue: ChangeQueue, peer: PeerId, signed: SignedChange, onAnswer: OnAnswer, endRequest: Respond): void {
+  #defer(queue: ChangeQueue, peer: PeerId, signed: ChangeWithId, onAnswer: OnAnswer, endRequest: Respond): void {
     const isQueued = queue.add(peer, signed, () => {
       try {
         if (!this.#withdrawn.has(signed)) this.handle(peer, signed, onAnswer)
@@ -110,17 +110,17 @@ export class WriteHandler {
    * The fast path for a local write that waits for no backup and no holder. It completes within this turn and is never
    * retried, so it needs no id. Returns undefined if the write involves another member.
    */
-  now(write: ChangeOf<'write'>): MessageOf<'written' | 'tooLarge'> | undefined {
+  tryWriteLocally(write: ChangeOf<'write'>): MessageOf<'written' | 'tooLarge'> | undefined {
     const { primary, replicator, topology, readLeases } = this.#deps
     const partition = topology.partitionOf(write.namespace, write.key)
     if (!topology.isPrimaryOf(partition) || !replicator.isCaughtUp(partition)) return undefined
     // After a stall, another member may have become primary without this one having noticed yet.
-    const isAlone = write.backupAcks === 0 && !isEndedWrite(write) && topology.isCertain() && topology.hearsEnough()
-    if (!isAlone || !readLeases.isFree(write.namespace, write.key)) return undefined
-    return primary.perform(write) as MessageOf<'written' | 'tooLarge'>
+    const isAlone = write.backupAcks === 0 && !isExpiredWrite(write) && topology.isCertain() && topology.hasMinMembers()
+    if (!isAlone || !readLeases.hasNoHolders(write.namespace, write.key)) return undefined
+    return primary.apply(write) as MessageOf<'written' | 'tooLarge'>
   }
 
-  handle(writer: PeerId, signed: SignedChange, respond: OnAnswer): void {
+  handle(writer: PeerId, signed: ChangeWithId, respond: OnAnswer): void {
     const { dedupTable, meshClock, stats, primary, replicator, store, topology } = this.#deps
     const { id, change } = signed
     const { namespace, key } = change
@@ -138,12 +138,12 @@ export class WriteHandler {
       return this.#replyWhenAcknowledged(writer, signed, partition, known, respond)
     }
     // On the smaller side of a split, this member may wrongly consider itself primary (`minMembers`).
-    if (!topology.isPrimaryOf(partition) || !topology.hearsEnough()) return respond(notPrimary(stats))
+    if (!topology.isPrimaryOf(partition) || !topology.hasMinMembers()) return respond(notPrimary(stats))
     if (this.#waitForOthers(writer, signed, partition, respond, 'notPrimary')) return
     const needsValue = dependsOnTheValue(change) || this.#shortensUnknownValue(change, partition)
     const refusal = needsValue ? this.#refusalOf(change, partition) : undefined
     if (refusal !== undefined) return respond(refusal)
-    const reply = primary.perform(change)
+    const reply = primary.apply(change)
     const position = store.lastPosition(partition)
     if (!this.#mayRunAgain(change, reply))
       dedupTable.remember(id, reply, nowMs, { partition, namespace, key, position })
@@ -163,7 +163,7 @@ export class WriteHandler {
    */
   #waitForOthers(
     writer: PeerId,
-    signed: SignedChange,
+    signed: ChangeWithId,
     partition: number,
     respond: OnAnswer,
     refusal: 'notPrimary' | 'moved'
@@ -179,7 +179,7 @@ export class WriteHandler {
     return true
   }
 
-  #leftMs({ id }: SignedChange): number {
+  #leftMs({ id }: ChangeWithId): number {
     return Math.max(1, id.untilMs - REPLY_MARGIN_MS - this.#deps.meshClock.now())
   }
 
@@ -217,7 +217,7 @@ export class WriteHandler {
   /** Sends the reply once enough backups have acknowledged the change, and no near copy can serve the old value. */
   #replyWhenAcknowledged(
     writer: PeerId,
-    signed: SignedChange,
+    signed: ChangeWithId,
     partition: number,
     reply: ChangeResult,
     respond: OnAnswer
@@ -246,10 +246,10 @@ export class WriteHandler {
     const { namespace, key, backups } = change
     const write = { namespace, key, backups, backupAcks, position: store.lastPosition(partition) }
     // The write is applied. The reply `waiting` keeps the caller's request open while the backups acknowledge it.
-    replicator.confirm(partition, write, this.#leftMs(signed), onEnd, () => respond({ type: 'waiting' }))
+    replicator.awaitAcks(partition, write, this.#leftMs(signed), onEnd, () => respond({ type: 'waiting' }))
   }
 
-  #afterHolders(awaited: readonly Invalidation[], signed: SignedChange, reply: ChangeResult, respond: OnAnswer): void {
+  #afterHolders(awaited: readonly Invalidation[], signed: ChangeWithId, reply: ChangeResult, respond: OnAnswer): void {
     if (awaited.length === 0) return respond(reply)
     this.#deps.readLeases.afterConfirmed(awaited, () => respond(reply), {
       timeoutMs: this.#leftMs(signed),

@@ -47,7 +47,7 @@ export interface DiscoveryDeps extends Pick<Runtime, 'mesh' | 'clock' | 'random'
   readonly isOther: (peer: PeerId) => boolean
   /** The number of members in other processes. */
   readonly others: () => number
-  readonly onRoundOver: () => void
+  readonly onRoundCompleted: () => void
 }
 
 export class Discovery {
@@ -137,7 +137,7 @@ export class Discovery {
 
   async #round(): Promise<void> {
     if (this.#stopped.signal.aborted) return
-    const { clock, sources, others, onRoundOver } = this.#deps
+    const { clock, sources, others, onRoundCompleted } = this.#deps
     this.#rounds++
     const beganMs = clock.monotonic()
     const isAnnouncing = this.#pendingAnnouncements > 0
@@ -165,7 +165,7 @@ export class Discovery {
         others() + 1,
         this.#rounds >= EARLY_ROUNDS
       )
-      onRoundOver()
+      onRoundCompleted()
     })
     this.#warnIfAlone(beganMs, [...addresses], failed)
   }

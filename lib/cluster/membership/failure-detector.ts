@@ -98,7 +98,7 @@ export class FailureDetector {
   #setSuspect(peerState: PeerState, isSuspect: boolean): void {
     if (peerState.isSuspect === isSuspect) return
     peerState.isSuspect = isSuspect
-    this.#memberTable.do({ type: 'suspicion', peer: peerState.peer, isSuspect })
+    this.#memberTable.emit({ type: 'suspicion', peer: peerState.peer, isSuspect })
   }
 
   /** This process ran late, and replies may be waiting unread in its sockets. Extends all timeouts by the delay. */
@@ -185,7 +185,7 @@ export class FailureDetector {
   }
 
   /** Handles the result of an indirect probe. One success ends the inquiry; it fails once all helpers have failed. */
-  answered(helper: PeerId, peer: PeerId, heard: boolean, nowMs: number): void {
+  handleProbeReply(helper: PeerId, peer: PeerId, heard: boolean, nowMs: number): void {
     const peerState = this.#memberTable.peerStates.get(peer)
     if (peerState?.inquiry?.waitingFor.delete(helper) !== true) return
     if (heard || peerState.inquiry.waitingFor.size === 0) this.#inquiryEnded(peerState, heard, nowMs)

@@ -99,12 +99,12 @@ export class MemberTable {
     return this.#self.status === 'left'
   }
 
-  do(effect: Effect): void {
+  emit(effect: Effect): void {
     this.#effects.push(effect)
   }
 
   send(peer: PeerId, message: MembershipMessage): void {
-    this.do({ type: 'send', peer, message })
+    this.emit({ type: 'send', peer, message })
   }
 
   sendUpdates(peer: PeerId, records: readonly MemberRecord[]): void {
@@ -113,7 +113,7 @@ export class MemberTable {
 
   closeSilent(peer: PeerId): void {
     this.stats.linksSilentTotal++
-    this.do({ type: 'close', peer, reason: 'silent for too long' })
+    this.emit({ type: 'close', peer, reason: 'silent for too long' })
   }
 
   /** Returns the effects since the last call. */
@@ -168,7 +168,7 @@ export class MemberTable {
    * Merges records received from `sender`. Returns the records of this view that supersede the received ones, because
    * the sender apparently lacks them.
    */
-  hear(sender: PeerId, records: readonly MemberFields[], nowMs: number): MemberFields[] {
+  mergeReceived(sender: PeerId, records: readonly MemberFields[], nowMs: number): MemberFields[] {
     const credible: MemberRecord[] = []
     for (const record of records) {
       if (record.id === this.#self.id) this.#refute(record, records, nowMs)
@@ -233,7 +233,7 @@ export class MemberTable {
     if (record.status === 'dead') this.#reportOwnDeath(record, records, nowMs)
     if (!supersedes(record, this.#self)) return
     if (record.status === 'dead') this.stats.deathsRefutedTotal++
-    this.tellOfSelf({ ...this.#self, incarnation: record.incarnation + 1 })
+    this.publishSelf({ ...this.#self, incarnation: record.incarnation + 1 })
   }
 
   /**
@@ -256,10 +256,10 @@ export class MemberTable {
     if (isReported) return
     this.#lastDeadIncarnation = Math.max(this.#lastDeadIncarnation, incarnation)
     this.#lastRefutingIncarnation = Math.max(this.#lastRefutingIncarnation, refutation?.incarnation ?? 0)
-    this.do({ type: 'declaredDead', wasAsleep: nowMs - this.stallEndedAtMs < RECENT_STALL_MS })
+    this.emit({ type: 'declaredDead', wasAsleep: nowMs - this.stallEndedAtMs < RECENT_STALL_MS })
   }
 
-  tellOfSelf(self: MemberRecord): void {
+  publishSelf(self: MemberRecord): void {
     this.#self = self
     this.#view = this.#view.with(self)
     this.#gossip(self)
@@ -302,7 +302,7 @@ export class MemberTable {
   }
 
   #gossip(...records: MemberRecord[]): void {
-    this.do({ type: 'gossip', records: this.#toFields(records) })
+    this.emit({ type: 'gossip', records: this.#toFields(records) })
   }
 
   #merge(records: readonly MemberRecord[], nowMs: number): void {

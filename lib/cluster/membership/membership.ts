@@ -97,7 +97,7 @@ export class Membership {
       isKnown: (address, peer) => this.#isKnown(address, peer),
       isOther: peer => this.#isOther(peer),
       others: () => this.#otherMemberCount,
-      onRoundOver: () => this.#conditionWaiter.recheck()
+      onRoundCompleted: () => this.#conditionWaiter.recheck()
     })
     this.#busyWarning = new BusyWarning(deps.log)
     this.#gossip = new Gossip('members', memberGossip, deps)
@@ -210,7 +210,7 @@ export class Membership {
    * The time since bytes were last received from the peer, capped at 30 s. A longer silence means that the path broke
    * before the peer died.
    */
-  sinceHeardMs(peer: PeerId): number {
+  sinceLastReceivedMs(peer: PeerId): number {
     const lastReceivedAtMs = this.#protocol.lastReceivedAtMs(peer)
     return lastReceivedAtMs === 0
       ? 0
@@ -268,7 +268,7 @@ export class Membership {
   #isComplete(): boolean {
     if (!this.#protocol.isAgreed()) return false
     const hasOtherDataMember = this.view.dataMembers().some(({ id }) => this.#isOther(id))
-    return hasOtherDataMember || !(this.discovery.mayOthersExist || this.#deps.links.isGreeting)
+    return hasOtherDataMember || !(this.discovery.mayOthersExist || this.#deps.links.hasPendingHello)
   }
 
   #notReadyError(present: number, members: number, timeoutMs: number): MeshError {
@@ -323,7 +323,7 @@ export class Membership {
         // If the others reject this member's clock, it must not gossip: that would still add it to their views, and
         // assign partitions to it.
         if (this.#deps.links.clockRefusal !== undefined) return
-        return this.#gossip.tell({ teller: this.self.id, records: effect.records })
+        return this.#gossip.publish({ teller: this.self.id, records: effect.records })
       case 'viewSyncEnded':
         return this.#viewSyncEnded(effect.peer)
       case 'viewChanged':
@@ -454,7 +454,8 @@ export class Membership {
    */
   #reportReceivedBytes(sinceMs: number): void {
     const { links } = this.#deps
-    for (const peer of links.heardSince(sinceMs)) this.#step({ type: 'heard', peer, atMs: links.heardAtMs(peer) })
+    for (const peer of links.peersActiveSince(sinceMs))
+      this.#step({ type: 'heard', peer, atMs: links.lastReceivedAtMs(peer) })
   }
 
   #isOther(peer: PeerId): boolean {

@@ -120,7 +120,7 @@ export class MembershipProtocol {
    * Counts the listening members that have acknowledged a frame sent in the last `LEASE_MS`, plus this member if it
    * listens. While this member distrusts its view, no peer counts.
    */
-  membersHeard(nowMs: number, view = this.view): number {
+  respondingMembers(nowMs: number, view = this.view): number {
     const { peerStates, self } = this.#memberTable
     let heard = self.addresses.length > 0 ? 1 : 0
     if (this.#viewSync.isInDoubt) return heard
@@ -262,7 +262,7 @@ export class MembershipProtocol {
 
   #updateSelf(change: Partial<MemberRecord>): void {
     const { self } = this.#memberTable
-    this.#memberTable.tellOfSelf({ ...self, ...change, incarnation: self.incarnation + 1 })
+    this.#memberTable.publishSelf({ ...self, ...change, incarnation: self.incarnation + 1 })
   }
 
   #weightChanged(change: Partial<MemberRecord>): void {
@@ -321,7 +321,7 @@ export class MembershipProtocol {
       case 'probe':
         return this.#failureDetector.handleProbe(peer, message.peer, nowMs)
       case 'probed':
-        this.#failureDetector.answered(peer, message.peer, message.heard, nowMs)
+        this.#failureDetector.handleProbeReply(peer, message.peer, message.heard, nowMs)
         if (message.heard) this.#withPeer(message.peer, silent => this.#reconnector.relay(silent))
         return
       case 'view':
@@ -348,7 +348,7 @@ export class MembershipProtocol {
   /** Merges records received from `sender`. Returns the newer records that the sender lacks. */
   #merge(sender: PeerId, records: readonly MemberFields[], nowMs: number): MemberFields[] {
     if (records.length === 0) return []
-    const outdated = this.#memberTable.hear(sender, records, nowMs)
+    const outdated = this.#memberTable.mergeReceived(sender, records, nowMs)
     // A ping carries the peer's own death record, so that the peer can refute it.
     for (const { id, status } of records)
       if (status === 'dead' && this.isAwaitingRefutation(id))
@@ -374,7 +374,7 @@ export class MembershipProtocol {
   #syncView(peer: PeerId, nowMs: number): void {
     const peerState = this.#memberTable.peerStates.get(peer)
     if (peerState?.isLinked === true) this.#viewSync.request(peerState, nowMs)
-    else this.#memberTable.do({ type: 'viewSyncEnded', peer })
+    else this.#memberTable.emit({ type: 'viewSyncEnded', peer })
   }
 
   #ranLate(nowMs: number): void {
@@ -431,7 +431,7 @@ export class MembershipProtocol {
    * stall (membership.md M6).
    */
   #checkMinMembers(nowMs: number): void {
-    const hasMinMembers = this.#minMembers <= 1 || this.membersHeard(nowMs) >= this.#minMembers
+    const hasMinMembers = this.#minMembers <= 1 || this.respondingMembers(nowMs) >= this.#minMembers
     if (!hasMinMembers && this.#viewWithMinMembers !== undefined) this.#distrustView(nowMs, this.#viewWithMinMembers)
     this.#viewWithMinMembers = hasMinMembers ? this.view : undefined
   }

@@ -100,7 +100,7 @@ export class Reconnector {
     if (this.#memberTable.graceMs > 0) return
     if (isLinked || this.#memberTable.hasLeft || !isPresentIn(this.#memberTable.view, peer)) return
     const relays = this.#memberTable.pickLinked(RELAYS_MAX, other => other.relay === undefined)
-    if (relays.length > 0) this.#memberTable.do({ type: 'relay', peer, relays })
+    if (relays.length > 0) this.#memberTable.emit({ type: 'relay', peer, relays })
   }
 
   forget(peer: PeerId): void {
@@ -150,7 +150,7 @@ export class Reconnector {
     // in a split that has since healed.
     if (sinceMs !== undefined && peerState.reportedBackAtMs <= sinceMs) return
     this.#runningDials.set(peer, nowMs)
-    this.#memberTable.do({ type: 'dial', peer, addresses, hasDeparted: isAbsent && dialFailures >= FAILURES_MAX })
+    this.#memberTable.emit({ type: 'dial', peer, addresses, hasDeparted: isAbsent && dialFailures >= FAILURES_MAX })
   }
 
   #redialMs(peerState: PeerState, nowMs: number): number {

@@ -100,7 +100,7 @@ export class ViewSync {
     // In a large mesh, hundreds of syncs may be queued behind the rate limit. If gossip has made the views equal in the
     // meantime, the callers that wait for this sync are released.
     const isEqual = peerState.runningSync === undefined && !this.isInDoubt && this.hasSameView(peerState)
-    if (isEqual) this.#memberTable.do({ type: 'viewSyncEnded', peer: peerState.peer })
+    if (isEqual) this.#memberTable.emit({ type: 'viewSyncEnded', peer: peerState.peer })
   }
 
   /** Called when the others may have declared this member dead. `view` is the last view that it can trust. */
@@ -134,7 +134,7 @@ export class ViewSync {
   #becomeCertain(isLeftBehind: boolean): void {
     this.#isLeftBehind = isLeftBehind
     this.#uncertainSinceMs = undefined
-    this.#memberTable.do({ type: 'certain', isLeftBehind })
+    this.#memberTable.emit({ type: 'certain', isLeftBehind })
   }
 
   #beginIfDue(peerState: PeerState, nowMs: number): void {
@@ -222,14 +222,14 @@ export class ViewSync {
     const { peer, isSyncPending, isLinked } = peerState
     if (!isSyncPending || (isLinked && this.isInDoubt && this.#unsynced.has(peer))) return
     peerState.isSyncPending = false
-    this.#memberTable.do({ type: 'viewSyncEnded', peer })
+    this.#memberTable.emit({ type: 'viewSyncEnded', peer })
   }
 
   #end(peerState: PeerState, result: 'synced' | 'failed'): void {
     const { runningSync } = peerState
     if (runningSync === undefined) return
     peerState.runningSync = undefined
-    this.#memberTable.do({ type: 'viewSyncEnded', peer: peerState.peer })
+    this.#memberTable.emit({ type: 'viewSyncEnded', peer: peerState.peer })
     if (result === 'synced') this.#synced(peerState, runningSync.isPeerCertain)
   }
 
@@ -246,7 +246,7 @@ export class ViewSync {
       const before = this.#trustedView?.get(peer)
       const wasPresent =
         before !== undefined && isPresent(before) && before.instanceId === this.#memberTable.view.get(peer)?.instanceId
-      if (!wasPresent) this.#memberTable.do({ type: 'declaredDead', wasAsleep: true })
+      if (!wasPresent) this.#memberTable.emit({ type: 'declaredDead', wasAsleep: true })
       return this.#becomeCertain(false)
     }
     const next = this.#memberTable.linked().find(other => this.#needsSync(other))

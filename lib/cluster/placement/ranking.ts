@@ -8,7 +8,7 @@
  * and `finish` ranks only the rest.
  */
 import { PARTITIONS } from './hash.ts'
-import { throwDie, weigh } from './rendezvous.ts'
+import { drawOf, weigh } from './rendezvous.ts'
 
 /** The data members as columns. A member is identified by its index in the order of ids. */
 export interface RankedMembers {
@@ -78,7 +78,7 @@ export class Ranking {
     const lastPartitionOfSite = this.#lastPartitionOfSite
     const count = draws.length
     for (let member = 0; member < count; member++) {
-      const draw = throwDie(idLows[member] as number, idHighs[member] as number, partition)
+      const draw = drawOf(idLows[member] as number, idHighs[member] as number, partition)
       draws[member] = draw
       scores[member] = this.#hasEqualWeights ? draw : weigh(draw, weights[member] as number)
     }
@@ -124,13 +124,13 @@ export class Ranking {
     for (let i = 0; i < newcomers.length && !needsRanking; i++) {
       const member = newcomers[i] as number
       const weight = weights[member] as number
-      const draw = throwDie(idLows[member] as number, idHighs[member] as number, partition)
+      const draw = drawOf(idLows[member] as number, idHighs[member] as number, partition)
       let isAtNewSite = true
       let areSitesShared = false
       for (let at = first; at < end; at++) {
         const replica = rows[at] as number
         const otherWeight = weights[replica] as number
-        const otherDraw = throwDie(idLows[replica] as number, idHighs[replica] as number, partition)
+        const otherDraw = drawOf(idLows[replica] as number, idHighs[replica] as number, partition)
         // With equal weights, comparing the draws is enough, and costs a tenth of computing the scores.
         needsRanking ||=
           otherWeight === weight ? draw >= otherDraw : weigh(draw, weight) >= weigh(otherDraw, otherWeight)

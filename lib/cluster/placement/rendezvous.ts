@@ -34,7 +34,7 @@
  * The draw of a member for a partition: 32 well mixed bits as an unsigned integer. `idLow` and `idHigh` are the hash of
  * the member's id. Two members have the same draw in about one of ten thousand tables, and their ids break the tie.
  */
-export function throwDie(idLow: number, idHigh: number, partition: number): number {
+export function drawOf(idLow: number, idHigh: number, partition: number): number {
   return mix(idHigh ^ mix(idLow ^ Math.imul(partition + 1, 0x9e3779b1)))
 }
 

@@ -101,7 +101,7 @@ export const CHANGE_LAYOUTS = {
 } as const
 
 /** The replies to a change that was applied. They are replicated with its record, to deduplicate retries. */
-export const MADE_LAYOUTS = {
+export const APPLIED_LAYOUTS = {
   written: { stamp: real },
   removed: { existed: flag, stamp: real },
   compared: { done: flag, stamp: real },
@@ -121,7 +121,7 @@ export const MADE_LAYOUTS = {
 } as const
 
 export const CHANGE_REPLY_LAYOUTS = {
-  ...MADE_LAYOUTS,
+  ...APPLIED_LAYOUTS,
   /**
    * The fencing token (`fencingToken`), and a version that orders this write among other writes of the key to the
    * origin.

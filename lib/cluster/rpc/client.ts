@@ -131,7 +131,7 @@ export class RpcClient {
     this.#deadlines = new DeadlineQueue(deps.clock, call => this.#deadlineReached(call))
   }
 
-  ask(peer: PeerId, request: Request, options: RpcOptions): Promise<Reply | CallFailed> {
+  request(peer: PeerId, request: Request, options: RpcOptions): Promise<Reply | CallFailed> {
     return new Promise(resolve => this.begin(peer, request, options, resolve))
   }
 
@@ -198,7 +198,7 @@ export class RpcClient {
   }
 
   /** Records that an answer has arrived from this peer, which ends its silence. */
-  heard(peer: PeerId, nowMs: number): void {
+  answerReceived(peer: PeerId, nowMs: number): void {
     const latency = this.#latencies.get(peer)
     if (latency === undefined) this.#latencies.set(peer, this.#newLatency(peer))
     else latency.answered(nowMs)
@@ -405,7 +405,7 @@ export class OpenCall extends DeadlineEntry {
    * True if, since the last check, the peer has sent a value for an earlier call. The peer is then making progress, and
    * this reply is only queued behind others.
    */
-  hasMovedUp(): boolean {
+  hasPeerProgressed(): boolean {
     const before = this.#seenHitId
     this.#seenHitId = this.latency.lastHitId
     return this.#seenHitId !== before && this.#seenHitId < this.id

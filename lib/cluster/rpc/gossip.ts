@@ -34,7 +34,7 @@ export class Gossip<T> {
     this.#topic = ['cachemesh', deps.mesh, ...(deps.region ? [deps.region] : []), name].join('/')
   }
 
-  tell(value: T): void {
+  publish(value: T): void {
     const to = new ByteWriter()
     to.version = WIRE_VERSION_MIN
     to.u8(to.version)

@@ -146,7 +146,7 @@ export class Links implements LinkEvents {
   }
 
   /** True while any link is still exchanging hellos. */
-  get isGreeting(): boolean {
+  get hasPendingHello(): boolean {
     return [...this.#links.values()].some(({ isUp }) => !isUp)
   }
 
@@ -165,7 +165,7 @@ export class Links implements LinkEvents {
   }
 
   /** The peers from which bytes have been received since `sinceMs`. */
-  heardSince(sinceMs: number): PeerId[] {
+  peersActiveSince(sinceMs: number): PeerId[] {
     const heard: PeerId[] = []
     this.#links.forEach((link, peer) => {
       if (link.heardAtMs >= sinceMs && this.has(peer)) heard.push(peer)
@@ -173,7 +173,7 @@ export class Links implements LinkEvents {
     return heard
   }
 
-  heardAtMs(peer: PeerId): number {
+  lastReceivedAtMs(peer: PeerId): number {
     return this.#links.get(peer)?.heardAtMs ?? 0
   }
 
@@ -237,7 +237,7 @@ export class Links implements LinkEvents {
     if (link.heardAtMs - link.heartbeatAtMs < HEARTBEAT_EVERY_MS) return
     link.heartbeatAtMs = link.heardAtMs
     link.bytesSinceHeartbeat = 0
-    this.#deps.outbox.beat(peer)
+    this.#deps.outbox.sendHeartbeat(peer)
   }
 
   onAuthFailure(host: string): void {
@@ -269,7 +269,7 @@ export class Links implements LinkEvents {
     if (!this.#accepts(peer, link, frame, isFirstHello) || isFirstHello) return
     if (!link.isUp) this.#markUp(peer, link)
     if (frame.messages.some(({ message }) => this.#isAnswer(message.type)))
-      this.#deps.client.heard(peer, link.heardAtMs)
+      this.#deps.client.answerReceived(peer, link.heardAtMs)
     if (link.region === undefined) this.#compareViews(peer, link, frame.viewHash)
     this.#inbox.add(peer, frame.messages, bytes)
   }
@@ -315,7 +315,7 @@ export class Links implements LinkEvents {
     link.firstHello = hello
     // If no data member is left, the only sign that the peers have the clock of a mesh is that several refuse this one.
     const isJoining = isOfMesh || (this.peers().length === 0 && this.#clockVote.refusal !== undefined)
-    if (this.#deps.meshClock.hear(clockMs, isJoining, isFirstHello)) this.#clockVote.observe(peer, clockMs)
+    if (this.#deps.meshClock.observe(clockMs, isJoining, isFirstHello)) this.#clockVote.observe(peer, clockMs)
     // The peer's clock is too far ahead. If it has just started, it is about to adopt the clock of this member, so the
     // decision waits for its second hello.
     else if (isFirstHello || !this.#acceptsClock(peer, clockMs, hello, isOfMesh)) return false
@@ -330,7 +330,7 @@ export class Links implements LinkEvents {
 
   #acceptsClock(peer: PeerId, clockMs: number, { record }: MessageOf<'hello'>, isOfMesh: boolean): boolean {
     const { meshClock } = this.#deps
-    if (meshClock.hear(clockMs, isOfMesh) || this.#clockVote.follow(peer, clockMs, record.instanceId)) return true
+    if (meshClock.observe(clockMs, isOfMesh) || this.#clockVote.follow(peer, clockMs, record.instanceId)) return true
     return this.#close(peer, 'its clock is more than a minute ahead of that of this member')
   }
 

@@ -160,7 +160,7 @@ export class Outbox {
   }
 
   /** Sends an empty frame as a heartbeat, unless another data frame is queued already. */
-  beat(peer: PeerId): void {
+  sendHeartbeat(peer: PeerId): void {
     const lanes = this.#lanes.get(peer)
     if (lanes === undefined || lanes.data.frames.length > 0) return
     this.#openFrame(lanes.data, 0)

@@ -6,7 +6,7 @@ import { TAGS_BYTES_MAX } from '../../base/codec/tags.ts'
 import type { RangeTombstone } from '../../store/range-tombstones.ts'
 import type { StoredRecord } from '../../store/record.ts'
 import { REGION_MODES } from '../../store/region-mode.ts'
-import { MADE_LAYOUTS } from './change-messages.ts'
+import { APPLIED_LAYOUTS } from './change-messages.ts'
 import {
   anyOf,
   BACKUPS_MAX,
@@ -75,7 +75,7 @@ const record: Field<StoredRecord> = object(
 )
 
 /** A write id with its reply, which lets the next primary deduplicate a retry (requests.md Q1). */
-const loggedWrite = object({ id: writeId, reply: anyOf(MADE_LAYOUTS) })
+const loggedWrite = object({ id: writeId, reply: anyOf(APPLIED_LAYOUTS) })
 
 /** A log entry: the last change of a key, with those of its writes that may still be retried. */
 export const entry = object({ position: real, record, writes: listOf(loggedWrite, WRITES_MAX, 'writes') })

@@ -276,7 +276,7 @@ export function tagsOf(definition: CacheDefinition, key: Key, value: unknown, gi
  * The stale windows, refresh point and tags to store with a new value, or undefined if it has none of them. For an
  * undeclared cache, only the tags apply.
  */
-export function keepTermsOf(
+export function lifetimeTermsOf(
   definition: Pick<CacheDefinition, 'staleWhileRevalidateMs' | 'staleIfErrorMs' | 'refreshAhead'> | undefined,
   tags: Uint8Array
 ): LifetimeTerms | undefined {

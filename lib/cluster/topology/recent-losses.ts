@@ -177,7 +177,7 @@ export class RecentLosses {
   /**
    * Called when this member trusts its view again after a stall. `isLeftBehind`: it stopped waiting for a view sync.
    */
-  woke(isLeftBehind: boolean): void {
+  stallEnded(isLeftBehind: boolean): void {
     this.#isLeftBehind = isLeftBehind
     this.#recordStallEnd(this.#deps.nowMs() - this.#deps.sinceStallMs())
   }
@@ -192,7 +192,7 @@ export class RecentLosses {
   /**
    * Called when this member has restored its files after a full restart. `members` is the size of the mesh before it.
    */
-  cameBack(members: number): void {
+  restoredFromDisk(members: number): void {
     this.#restart = { members, backMs: this.#deps.nowMs() }
   }
 
@@ -237,7 +237,7 @@ export class RecentLosses {
     return isRecent ? { wokeMs: this.#wokeMs, lost: this.#lostAfterStall() } : undefined
   }
 
-  heardStall({ wokeMs, lost }: Stall): void {
+  addReportedStall({ wokeMs, lost }: Stall): void {
     const atMs = Math.min(wokeMs, this.#deps.nowMs())
     this.#recordStallEnd(atMs)
     for (const id of lost)
@@ -245,7 +245,7 @@ export class RecentLosses {
   }
 
   /** Records the losses that another member has reported. `table` is this member's current table. */
-  heard(all: readonly LostHolders[], table: PartitionTable): void {
+  addReportedLosses(all: readonly LostHolders[], table: PartitionTable): void {
     this.#cachedResults.clear()
     // A time in the future would refuse writes for longer than a minute.
     const nowMs = this.#deps.nowMs()

@@ -58,7 +58,7 @@ export class Topology {
    */
   checkServing(): void {
     this.checkOpen()
-    if (!this.hearsEnough()) throw this.tooFewMembers()
+    if (!this.hasMinMembers()) throw this.tooFewMembers()
   }
 
   /** Throws if this member has left. */
@@ -94,23 +94,23 @@ export class Topology {
   }
 
   /** False if fewer than `minMembers` members are responding, as on the smaller side of a split. */
-  hearsEnough(): boolean {
-    return this.#deps.minMembers <= 1 || this.membersHeard() >= this.#deps.minMembers
+  hasMinMembers(): boolean {
+    return this.#deps.minMembers <= 1 || this.respondingMembers() >= this.#deps.minMembers
   }
 
   /**
    * The number of responding members, for `minMembers`. A member that has returned counts only once it is in the
    * partition table, because writes must wait for it as a backup.
    */
-  membersHeard(): number {
-    return this.#membership.peers.membersHeard(this.#deps.clock.monotonic(), this.#partitionMap.view)
+  respondingMembers(): number {
+    return this.#membership.peers.respondingMembers(this.#deps.clock.monotonic(), this.#partitionMap.view)
   }
 
   tooFewMembers(): MeshError {
     const { minMembers, mesh } = this.#deps
     return new MeshError(
       'ERR_MESH_MIN_MEMBERS',
-      `The mesh '${mesh}' serves with ${minMembers} members or more (minMembers), and this one sees ${this.membersHeard()}. Clients do not count. Nothing was done. Try again when the others are back.`
+      `The mesh '${mesh}' serves with ${minMembers} members or more (minMembers), and this one sees ${this.respondingMembers()}. Clients do not count. Nothing was done. Try again when the others are back.`
     )
   }
 
@@ -191,7 +191,7 @@ export class Topology {
   }
 
   /** True if no member has partitions, or is about to take any. */
-  isDeserted(): boolean {
+  hasNoDataMembers(): boolean {
     return this.table().ids.length + this.nextTable().ids.length === 0
   }
 
@@ -288,8 +288,8 @@ export class Topology {
   }
 
   /** See `Membership.sinceHeardMs`. */
-  sinceHeardMs(peer: PeerId): number {
-    return this.#membership.sinceHeardMs(peer)
+  sinceLastReceivedMs(peer: PeerId): number {
+    return this.#membership.sinceLastReceivedMs(peer)
   }
 
   /** See `FailureDetector.isAnySilent`. */

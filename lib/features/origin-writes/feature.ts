@@ -132,7 +132,7 @@ function asCached({ store }: Modules, write: PendingWrite): OpenWrite {
 function reportAbandoned(modules: Modules, write: OpenWrite): Promise<void> | undefined {
   const { namespace, key, partition, stamp } = write
   if (!modules.topology.isPrimaryOf(partition)) return reportOriginWrite(modules, write)
-  modules.primary.perform({ type: 'originWritten', namespace, key, stamp })
+  modules.primary.apply({ type: 'originWritten', namespace, key, stamp })
   return undefined
 }
 

@@ -52,7 +52,7 @@ interface KeyTokens extends OpenWrite {
 }
 
 export interface FencingTokensDeps extends Pick<Context, 'self' | 'clock' | 'random' | 'links' | 'outbox'> {
-  readonly moved: Pick<MovedWrites, 'tell' | 'stampsOf'>
+  readonly moved: Pick<MovedWrites, 'report' | 'stampsOf'>
   /** A token has not come back with its write. The origin may have a value that the primary does not know. */
   readonly onAbandoned: (write: OpenWrite) => Promise<void> | undefined
 }
@@ -162,7 +162,7 @@ export class FencingTokens {
   /** A key may come back after another primary has changed it. So its tokens are contested. */
   tableChanged(): void {
     for (const tokens of this.#byKey.values())
-      if (this.#deps.moved.tell(tokens, tokens.stamp)) tokens.isContested = true
+      if (this.#deps.moved.report(tokens, tokens.stamp)) tokens.isContested = true
   }
 
   stop(): void {
@@ -183,6 +183,6 @@ export class FencingTokens {
     tokens.open.delete(number)
     if (tokens.open.size > 0) return
     this.#byKey.delete(rowName(tokens.namespace, tokens.key))
-    this.#deps.moved.tell(tokens, 0)
+    this.#deps.moved.report(tokens, 0)
   }
 }

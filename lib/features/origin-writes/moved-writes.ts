@@ -77,7 +77,7 @@ export class MovedWrites {
    * Reports that the version `stamp` may still reach the origin, or with 0, that none will. False if no other member
    * needs the report.
    */
-  tell({ namespace, key, partition, kind = 'queued' }: OpenWrite, stamp: number): boolean {
+  report({ namespace, key, partition, kind = 'queued' }: OpenWrite, stamp: number): boolean {
     const { topology, outbox } = this.#deps
     const name = kind + recordName(namespace, key)
     const before = this.#reported.get(name)

@@ -5,11 +5,11 @@
  */
 import type { StorableWrite } from '../../api/feature-calls.ts'
 import {
+  type Applied,
   type ChangeApplier,
   type ChangeRules,
-  type Made,
   type Mark,
-  only,
+  replyOnly,
   type Target
 } from '../../cache/primary/change-applier.ts'
 import type { ClearHandler } from '../../cache/primary/clear-handler.ts'
@@ -58,8 +58,8 @@ export class OriginChanges implements ChangeRules {
     })
   }
 
-  make(change: Change): Made | undefined {
-    if (change.type === 'issueToken') return only(this.#issueToken(change))
+  apply(change: Change): Applied | undefined {
+    if (change.type === 'issueToken') return replyOnly(this.#issueToken(change))
     if (change.type === 'originWritten') return this.#originWritten(change)
     if (!('origin' in change)) return undefined
     return change.origin === 'behind' ? this.#behind(change) : this.#through(change)
@@ -70,13 +70,13 @@ export class OriginChanges implements ChangeRules {
     if (origin === 'none') this.#tokens.contest(namespace, key)
   }
 
-  #behind(write: StorableWrite): Made {
+  #behind(write: StorableWrite): Applied {
     const { behind } = this.#deps
     const { namespace, key } = write
-    if (!behind.hasQueueFor(namespace)) return only({ type: 'noQueue' })
-    if (this.#tokens.refuses(namespace, key, write.type === 'compareAndSet')) return only({ type: 'keyBusy' })
-    if (write.type === 'compareAndSet' && this.#mayBeOldRow(write)) return only({ type: 'keyBusy' })
-    if (!behind.hasCapacity(namespace, key, bytesOf(write)?.length ?? 0)) return only({ type: 'overloaded' })
+    if (!behind.hasQueueFor(namespace)) return replyOnly({ type: 'noQueue' })
+    if (this.#tokens.refuses(namespace, key, write.type === 'compareAndSet')) return replyOnly({ type: 'keyBusy' })
+    if (write.type === 'compareAndSet' && this.#mayBeOldRow(write)) return replyOnly({ type: 'keyBusy' })
+    if (!behind.hasCapacity(namespace, key, bytesOf(write)?.length ?? 0)) return replyOnly({ type: 'overloaded' })
     const made = this.#inCache(write)
     if (made.record !== undefined) this.#queue(write, made.reply, made.record.stamp)
     return made
@@ -114,7 +114,7 @@ export class OriginChanges implements ChangeRules {
     this.#tokens.contest(namespace, key)
   }
 
-  #inCache(write: StorableWrite): Made<MessageOf<'written' | 'removed' | 'compared' | 'tooLarge'>> {
+  #inCache(write: StorableWrite): Applied<MessageOf<'written' | 'removed' | 'compared' | 'tooLarge'>> {
     if (write.type === 'write') return this.#changeApplier.write(write)
     return write.type === 'remove'
       ? this.#changeApplier.remove(write, ROW_DELETED)
@@ -122,7 +122,7 @@ export class OriginChanges implements ChangeRules {
   }
 
   /** The versions of a comparison were compared when its token was issued. */
-  #through(write: StorableWrite): Made {
+  #through(write: StorableWrite): Applied {
     const { namespace, key } = write
     const issuedStamp = this.#tokens.stampOf(namespace, key)
     const isGood = this.#tokens.close(namespace, key, write.fencingToken)
@@ -172,12 +172,12 @@ export class OriginChanges implements ChangeRules {
    * abandoned. The value here may have been loaded before that, so it stays only if it is this write or a pending one.
    * The write is also sent to other regions again, because they may have loaded the old row too.
    */
-  #originWritten({ namespace, key, stamp }: ChangeOf<'originWritten'>): Made {
+  #originWritten({ namespace, key, stamp }: ChangeOf<'originWritten'>): Applied {
     const { primary, store, behind } = this.#deps
     const found = store.record(namespace, key)
     const reply = { type: 'originWrittenNoted' } as const
     if (found?.stamp !== stamp) {
-      if (found !== undefined && behind.pendingStamps(namespace, key).includes(found.stamp)) return only(reply)
+      if (found !== undefined && behind.pendingStamps(namespace, key).includes(found.stamp)) return replyOnly(reply)
       const hasValue = primary.stored(namespace, key) !== undefined
       return {
         reply,

@@ -45,7 +45,7 @@ const NO_CALL: WriterCall = { failed: Promise.resolve(undefined), abort: () => {
 
 export interface WriteBehindDeps
   extends Pick<Context, 'clock' | 'random' | 'stats' | 'throttledLog' | 'detach' | 'catalog' | 'tracing'> {
-  readonly moved: Pick<MovedWrites, 'tell' | 'urge' | 'stampsOf' | 'whenChanged' | 'wakeAll'>
+  readonly moved: Pick<MovedWrites, 'report' | 'urge' | 'stampsOf' | 'whenChanged' | 'wakeAll'>
   /** Called when the last queued write of a key has reached the origin. Undefined if nobody has to be notified. */
   readonly onWritten: (write: PendingWrite) => Promise<void> | undefined
   /** Whether other members may have changed the key in this member's absence, and their records are still missing. */
@@ -300,7 +300,7 @@ export class WriteBehind {
    * moved.
    */
   #notifyIfMoved({ write, call }: QueuedWrite): boolean {
-    return this.#deps.moved.tell(write, (call ?? write).stamp)
+    return this.#deps.moved.report(write, (call ?? write).stamp)
   }
 
   /** Blocks the write while another member has an older one of the key, which would overwrite it. False if none has. */
@@ -391,7 +391,7 @@ export class WriteBehind {
     disarm()
     queue.byKey.delete(write.key)
     queue.bytes -= write.bytes?.length ?? 0
-    this.#deps.moved.tell(write, 0)
+    this.#deps.moved.report(write, 0)
     readers.wakeAll()
   }
 

@@ -33,7 +33,7 @@ export class OrphanedFiles {
     // Calls must not pile up on a disk that hangs.
     this.#nextSweepMs = Number.POSITIVE_INFINITY
     // A mesh below `minMembers` may be waiting for exactly these files, so their retention time starts over.
-    if (!topology.hearsEnough()) this.#keptUntilMs = undefined
+    if (!topology.hasMinMembers()) this.#keptUntilMs = undefined
     else await this.#sweep().catch(err => log.debug({ err }, 'orphaned files stay until the next try'))
     this.#nextSweepMs = clock.monotonic() + SWEEP_EVERY_MS
   }

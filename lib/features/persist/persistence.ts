@@ -112,7 +112,7 @@ export class Persistence {
   /** Some values may only be on the disks of processes that are still missing. */
   #cameBack(members: number): void {
     const { topology, log } = this.#deps
-    topology.losses.cameBack(members)
+    topology.losses.restoredFromDisk(members)
     const missing = members - countWithKeys(topology.members())
     if (missing <= 0) return
     log.warn(

@@ -134,7 +134,7 @@ export class Replay {
       return
     }
     this.#unsweptBytes += entryBytes(record)
-    for (const write of writes) dedupTable.rememberOther(write, atMs, record, position)
+    for (const write of writes) dedupTable.rememberReplicated(write, atMs, record, position)
     if (!store.follow({ position, record }, atMs)) {
       this.#cut(partition)
       this.#logs.delete(partition)
@@ -169,7 +169,7 @@ export class Replay {
 
   #raiseClock(untilMs: number, leadMs = 0): void {
     const { meshClock } = this.#deps
-    if (meshClock.hearFiles(untilMs, leadMs)) return
+    if (meshClock.observeFiles(untilMs, leadMs)) return
     const minutes = Math.max(1, Math.round((untilMs - meshClock.now()) / 60_000))
     throw new DamagedFile(
       `they are about ${minutes} min ahead of the clock of the mesh (check the clock of this machine, and of the one that started first)`
@@ -177,7 +177,7 @@ export class Replay {
   }
 
   #cut(partition: number): void {
-    this.#deps.store.cut(partition, 0)
+    this.#deps.store.truncate(partition, 0)
     this.#deps.dedupTable.cut(partition, 0)
   }
 }

@@ -7,7 +7,7 @@ import type { Primary } from '../../cache/primary/primary.ts'
 import { CallFailed } from '../../cluster/rpc/client.ts'
 import type { MessageOf, Reply } from '../../cluster/rpc/messages.ts'
 import type { Respond } from '../../cluster/rpc/server.ts'
-import { keepTermsOf } from '../../cluster/topology/cache-definition.ts'
+import { lifetimeTermsOf } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import { sendsValues } from '../../store/region-mode.ts'
 
@@ -38,7 +38,7 @@ export function mustLoadAlone(
 }
 
 /** Tries the contacts one after another, until one returns a usable value. */
-export function askInTurn(
+export function requestInTurn(
   deps: Pick<Context, 'client' | 'versions'>,
   [next, ...others]: readonly (readonly [region: string, contact: PeerId])[],
   question: Question
@@ -54,7 +54,7 @@ export function askInTurn(
   let cancel: Cancel = () => {}
   const call = client.begin(contact, request, { timeoutMs: ANSWER_MS_MAX, loadMs }, reply => {
     const value = reply.type === 'regionValue' ? reply.value : undefined
-    if (value === undefined || isOutdated(region, value)) cancel = askInTurn(deps, others, question)
+    if (value === undefined || isOutdated(region, value)) cancel = requestInTurn(deps, others, question)
     else onEnd(resultFrom(deps, request.namespace, value))
   })
   cancel = () => client.cancel(call)
@@ -64,7 +64,7 @@ export function askInTurn(
 function resultFrom({ versions }: Pick<Context, 'versions'>, namespace: string, value: ForeignValue): LoadResult {
   const { bytes, negative, ttlMs, tags } = value
   const declared = versions.declared(namespace)
-  const keep = keepTermsOf(negative ? undefined : declared, tags)
+  const keep = lifetimeTermsOf(negative ? undefined : declared, tags)
   return {
     code: 'value',
     failure: '',

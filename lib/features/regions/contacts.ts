@@ -82,13 +82,13 @@ export class Contacts {
   awakeIn(region: string): PeerId | undefined {
     const { clock, links } = this.#deps
     const contact = this.in(region)
-    const isAwake = contact !== undefined && clock.monotonic() - links.heardAtMs(contact) < AWAKE_MS_MAX
+    const isAwake = contact !== undefined && clock.monotonic() - links.lastReceivedAtMs(contact) < AWAKE_MS_MAX
     return isAwake ? contact : undefined
   }
 
   /** The region has a contact that is awake. Any running search or greeting counts too, because it may bring one. */
   mayReach(region: string): boolean {
-    return this.awakeIn(region) !== undefined || this.#replacements > 0 || this.#deps.links.isGreeting
+    return this.awakeIn(region) !== undefined || this.#replacements > 0 || this.#deps.links.hasPendingHello
   }
 
   /** Whether the region has been connected for long enough to send what it changed during a cut. */
@@ -112,8 +112,8 @@ export class Contacts {
   #tick(isFirst = false): void {
     const { clock, links, outbox } = this.#deps
     for (const contact of this.#contacts.keys())
-      if (clock.monotonic() - links.heardAtMs(contact) > SILENT_MS_MAX) this.drop(contact)
-      else outbox.beat(contact)
+      if (clock.monotonic() - links.lastReceivedAtMs(contact) > SILENT_MS_MAX) this.drop(contact)
+      else outbox.sendHeartbeat(contact)
     void this.#search(isFirst)
     this.#cancelTick = clock.after(TICK_MS, () => this.#tick())
   }

@@ -23,8 +23,8 @@ export function regions(modules: Modules): Feature {
     calls,
     changes: { refusal: namespace => all.refusal(namespace) },
     loads: {
-      isInformed: () => all.knowsOthers,
-      askOutside: (target, onEnd) => all.ask(target, onEnd),
+      hasAllForeignChanges: () => all.knowsOthers,
+      requestFromOutside: (target, onEnd) => all.requestValue(target, onEnd),
       ttlMsMax: (target, beganMs) => all.rowMsMax(target, beganMs)
     },
     changeFeed: all,

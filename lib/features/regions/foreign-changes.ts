@@ -7,7 +7,7 @@
 import { encodeTags, isTag } from '../../base/codec/tags.ts'
 import type { Primary } from '../../cache/primary/primary.ts'
 import { CACHE_ONLY, type Change, type MessageOf, OUTRIGHT } from '../../cluster/rpc/messages.ts'
-import { keepTermsOf } from '../../cluster/topology/cache-definition.ts'
+import { lifetimeTermsOf } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import { SAME_END_MS } from '../../replication/log.ts'
 import type { Replicator } from '../../replication/replicator.ts'
@@ -32,7 +32,7 @@ export interface ForeignChangesDeps extends Pick<Context, 'catalog' | 'versions'
     'record' | 'stampOf' | 'positionOf' | 'isUnacknowledged' | 'tombstoneOver' | 'addRangeTombstone'
   >
   readonly softClears: Pick<Store, 'tombstoneOver'>
-  readonly primary: Pick<Primary, 'perform' | 'loadCoordinator'>
+  readonly primary: Pick<Primary, 'apply' | 'loadCoordinator'>
   readonly replicator: Pick<Replicator, 'mergeValues'>
   /**
    * True while the application has just started and may still declare caches. Only the declaration determines how to
@@ -96,7 +96,7 @@ export class ForeignChanges {
     if (own?.kind !== 'value' || own.stamp > stamp) return 0
     // The delete is a precaution, so it spares other versions of the cache. A tombstone with a note is sent to no
     // region.
-    primary.perform(removeOf(namespace, key, own.backups), { isForRegions: false, stamp, note: this.#deps.region }, [])
+    primary.apply(removeOf(namespace, key, own.backups), { isForRegions: false, stamp, note: this.#deps.region }, [])
     return own.backups
   }
 
@@ -152,7 +152,7 @@ export class ForeignChanges {
 
   #merge(own: StoredRecord, { stamp, value }: ForeignChange): boolean {
     const { bytes, freshUntilMs, tags } = value as NonNullable<ForeignChange['value']>
-    const keep = keepTermsOf(this.#deps.versions.declared(own.namespace), tags)
+    const keep = lifetimeTermsOf(this.#deps.versions.declared(own.namespace), tags)
     const nowMs = this.#deps.meshClock.now()
     const expiry = expiryFrom(nowMs, freshUntilMs - nowMs, keep)
     return this.#deps.replicator.mergeValues(own, { ...own, bytes, stamp, ...expiry })
@@ -178,7 +178,7 @@ export class ForeignChanges {
         this.#isUnknownIn(region, own) || this.#isUnknownIn(region, store.record(namespace, ASIDE + key))
       // With an unacknowledged local change, the other region will request the row from this one, so this one loads it
       // itself. If each sent its request to the other, both loads would wait (regions.md R6).
-      primary.perform(removeOf(namespace, key, backups), {
+      primary.apply(removeOf(namespace, key, backups), {
         note: isUnacknowledged ? this.#deps.region : region,
         isForRegions: false
       })
@@ -201,14 +201,14 @@ export class ForeignChanges {
       .othersOf(namespace)
       .filter(other => !this.#takesValues(other) || store.stampOf(other, key) < stamp)
     const remove = (): void => {
-      primary.perform(removeOf(namespace, key, backups), mark, others)
+      primary.apply(removeOf(namespace, key, backups), mark, others)
     }
     if (value === undefined) return remove()
     const { bytes, freshUntilMs, tags } = value
     const ttlMs = freshUntilMs - meshClock.now()
-    const keep = keepTermsOf(versions.declared(namespace), tags)
+    const keep = lifetimeTermsOf(versions.declared(namespace), tags)
     const write = { type: 'write', namespace, key, bytes, ttlMs, keep, backups, backupAcks: 0, ...CACHE_ONLY } as const
-    if (primary.perform(write, mark, others).type === 'tooLarge') remove()
+    if (primary.apply(write, mark, others).type === 'tooLarge') remove()
     else if (mark.isForRegions) followerOf(region)?.received(change, store.positionOf(namespace, key))
   }
 

@@ -28,7 +28,7 @@ type Part = MessageOf<'regionChanges'>['parts'][number]
 
 export interface GatewayDeps extends AnswerDeps, Pick<Context, 'links' | 'timeoutMs'> {
   readonly store: Pick<Store, 'namesIn' | 'lastPosition'>
-  readonly replicator: Pick<Replicator, 'isCaughtUp' | 'confirm' | 'spreadTombstones'>
+  readonly replicator: Pick<Replicator, 'isCaughtUp' | 'awaitAcks' | 'spreadTombstones'>
   readonly changes: ForeignChanges
   readonly readLeases: Pick<ReadLeaseManager, 'unconfirmedOf' | 'afterConfirmed'>
   /** Whether this region has received the changes of all other regions, apart from the given one. */
@@ -95,7 +95,7 @@ export class Gateway {
     const { client, timeoutMs } = this.#deps
     const message = { type: 'regionChanges', region, parts, tombstones: [], copied: [] } as const
     if (primary === undefined) return []
-    const reply = await client.ask(primary, message, { timeoutMs })
+    const reply = await client.request(primary, message, { timeoutMs })
     return reply.type === 'regionChanged' ? reply.held : []
   }
 
@@ -141,7 +141,7 @@ export class Gateway {
     foreign.accepted(partition, region)
     const write = { namespace: '', key: '', backups, backupAcks: 1, position: store.lastPosition(partition) }
     return new Promise(resolve =>
-      replicator.confirm(
+      replicator.awaitAcks(
         partition,
         write,
         BACKUP_MS_MAX,

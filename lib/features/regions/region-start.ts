@@ -105,7 +105,7 @@ export class RegionStart {
   async #reportStart(follower: RegionFollower, contact: PeerId, sinceMs: number): Promise<void> {
     this.#requestsInFlight.add(follower)
     const request = { type: 'regionStarted', sinceMs } as const
-    const reply = await this.#deps.client.ask(contact, request, { timeoutMs: ANSWER_MS_MAX })
+    const reply = await this.#deps.client.request(contact, request, { timeoutMs: ANSWER_MS_MAX })
     this.#requestsInFlight.delete(follower)
     if (reply.type !== 'regionTold') return
     follower.servesSince(reply.sinceMs)

@@ -73,7 +73,7 @@ export class RegionWaits {
     const request = { type: 'waitForRegions', viewHash: topology.viewHash(), untilMs, regions } as const
     if (member === topology.self) return this.#unconfirmed(request)
     // A member that fails to reply counts as missing, so the request is retried until the deadline.
-    const reply = await client.ask(member, request, { timeoutMs: leftMs })
+    const reply = await client.request(member, request, { timeoutMs: leftMs })
     return reply.type === 'regionsConfirmed' ? reply.missing : [member]
   }
 

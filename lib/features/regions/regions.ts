@@ -22,11 +22,11 @@ import type { Replicator } from '../../replication/replicator.ts'
 import type { ChangeFeed } from '../../store/memory-limit.ts'
 import { type RangeTombstone, RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
 import { ASIDE, type StoredRecord } from '../../store/record.ts'
-import { asksFirst, sendsValues } from '../../store/region-mode.ts'
+import { fetchesFromRegions, sendsValues } from '../../store/region-mode.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampMs, stampOf } from '../../store/version.ts'
-import { askInTurn, type ForeignValue, mustLoadAlone } from './ask.ts'
+import { type ForeignValue, mustLoadAlone, requestInTurn } from './ask.ts'
 import { Checkpoints, CURSORS_MAX } from './checkpoints.ts'
 import { Contacts, type ContactsDeps } from './contacts.ts'
 import type { Progress } from './cursors.ts'
@@ -274,7 +274,7 @@ export class Regions implements ChangeFeed, Lifecycle {
    * Requests a value from another region (regions.md R6). `onEnd` gets undefined if there is none. Returns undefined if
    * this region should load the key itself.
    */
-  ask({ namespace, key }: RecordKey, onEnd: (result: LoadResult | undefined) => void): Cancel | undefined {
+  requestValue({ namespace, key }: RecordKey, onEnd: (result: LoadResult | undefined) => void): Cancel | undefined {
     if (modeOf(this.#deps, namespace) === 'none' || mustLoadAlone(this.#deps, namespace)) return undefined
     const { store, meshClock, versions } = this.#deps
     const record = store.record(namespace, key)
@@ -282,7 +282,7 @@ export class Regions implements ChangeFeed, Lifecycle {
     // The origin of this region may be a replica that lags behind.
     const changer = changedIn(record)
     const isRecent = changer !== undefined && meshClock.now() - stampMs(stamp) < REPLICA_MS_MAX
-    if (!isRecent && !asksFirst(versions.regionsOf(namespace))) return undefined
+    if (!isRecent && !fetchesFromRegions(versions.regionsOf(namespace))) return undefined
     const regions = isRecent ? [changer] : this.#followers.map(({ region }) => region)
     const contacts = regions.flatMap(region => {
       const contact = this.contacts.awakeIn(region)
@@ -296,7 +296,7 @@ export class Regions implements ChangeFeed, Lifecycle {
       return isCleared || (region !== changer && stamp > certainStamp)
     }
     const request = { type: 'regionRead', namespace, key, mayLoad: isRecent } as const
-    return contacts.length === 0 ? undefined : askInTurn(this.#deps, contacts, { request, isOutdated, onEnd })
+    return contacts.length === 0 ? undefined : requestInTurn(this.#deps, contacts, { request, isOutdated, onEnd })
   }
 
   /** When partitions move, their new primaries need the cursors of the other regions. */

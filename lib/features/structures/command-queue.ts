@@ -17,7 +17,7 @@ import { uncompressedLength } from '../../base/codec/compression.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { ChangeQueue } from '../../cache/primary/change-applier.ts'
 import { changeBytes } from '../../cluster/rpc/frame.ts'
-import type { Change, ChangeOf, SignedChange } from '../../cluster/rpc/messages.ts'
+import type { Change, ChangeOf, ChangeWithId } from '../../cluster/rpc/messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import type { Store } from '../../store/store.ts'
 import { traitOf } from './commands.ts'
@@ -53,7 +53,7 @@ class PeerQueue {
     return this.#lastOfKey.has(recordName(namespace, key))
   }
 
-  add(signed: SignedChange, make: () => void): boolean {
+  add(signed: ChangeWithId, make: () => void): boolean {
     if (this.#bytes >= QUEUED_BYTES_MAX) return false
     const waiting = { name: recordName(signed.change.namespace, signed.change.key), bytes: changeBytes(signed), make }
     this.#waiting.push(waiting)
@@ -106,7 +106,7 @@ export class CommandQueue implements ChangeQueue {
     return found !== undefined && uncompressedLength(found.bytes) > SMALL_BYTES_MAX
   }
 
-  add(peer: PeerId, signed: SignedChange, make: () => void): boolean {
+  add(peer: PeerId, signed: ChangeWithId, make: () => void): boolean {
     const queue = this.#queues.get(peer) ?? new PeerQueue()
     this.#queues.set(peer, queue)
     this.#schedule()

@@ -2,7 +2,7 @@
 
 import { compressed, withCompression } from '../../base/codec/compression.ts'
 import { defaultCodec, type ValueCodec } from '../../base/codec/values.ts'
-import { type ChangeApplier, type Made, only } from '../../cache/primary/change-applier.ts'
+import { type Applied, type ChangeApplier, replyOnly } from '../../cache/primary/change-applier.ts'
 import type { Change, ChangeOf, ChangeResult, MessageOf } from '../../cluster/rpc/messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import { type Expiry, expiryFrom, expiryWithTags, expiryWithTtl, freshUntil } from '../../store/lifetime.ts'
@@ -27,7 +27,7 @@ export class CommandRunner {
     this.#codec = withCompression(defaultCodec, deps.compressor, false)
   }
 
-  apply(request: ChangeOf<'apply'>): Made {
+  apply(request: ChangeOf<'apply'>): Applied {
     const { namespace, key, command, arguments: given, bytesMax } = request
     const { compressor, meshClock, random, changeApplier, queue } = this.#deps
     const found = changeApplier.valueAt(request)
@@ -42,7 +42,7 @@ export class CommandRunner {
       ({ type: 'applied', effect, stamp, reply, refusal }) as const
     if (change === undefined) {
       if (found !== undefined) this.#liveValues.keep(found, found.stamp, after, found.bytes)
-      return only(replyFor('none', found?.stamp ?? 0))
+      return replyOnly(replyFor('none', found?.stamp ?? 0))
     }
     if (change === 'delete') {
       const tombstone = changeApplier.delete(request)
@@ -51,7 +51,7 @@ export class CommandRunner {
     const expiry = this.#expiryAfter(request, change, found)
     const bytes = request.compress ? compressed(compressor, change.bytes) : change.bytes
     const excess = changeApplier.excess(namespace, key, bytes, expiry)
-    if (excess !== undefined) return only(excess)
+    if (excess !== undefined) return replyOnly(excess)
     const record = changeApplier.put(request, 'value', bytes, expiry)
     this.#liveValues.keep(request, record.stamp, after, bytes)
     return { reply: replyFor('written', record.stamp), record }

@@ -40,7 +40,7 @@ export function structures(modules: Modules): Feature {
   return {
     calls: { apply, transaction: (definition, key, work, steps) => transact(caller, { definition, key, work }, steps) },
     changes: {
-      make: change => (change.type === 'apply' ? runner.apply(change) : undefined),
+      apply: change => (change.type === 'apply' ? runner.apply(change) : undefined),
       isRepeatable: isLargeRead,
       queue
     }

@@ -7,7 +7,7 @@ import { NO_TAGS } from '../../base/codec/tags.ts'
 import { defaultCodec } from '../../base/codec/values.ts'
 import { MeshError, refuse } from '../../base/errors.ts'
 import type { ChangeOf } from '../../cluster/rpc/messages.ts'
-import { type CacheDefinition, keepTermsOf } from '../../cluster/topology/cache-definition.ts'
+import { type CacheDefinition, lifetimeTermsOf } from '../../cluster/topology/cache-definition.ts'
 import { COMMAND_NAMES, traitOf } from './commands.ts'
 import { VALUE_TOO_LARGE } from './outcome.ts'
 
@@ -52,7 +52,7 @@ export function applyOf(
     bytesMax: valueBytesMax,
     compress: definition.compress && REPLACES_VALUE.has(command),
     ttlMs: ttlMsOf(definition, undefined),
-    keep: keepTermsOf(definition, NO_TAGS),
+    keep: lifetimeTermsOf(definition, NO_TAGS),
     ...backupTermsOf(definition, 'cache', undefined)
   }
 }

@@ -114,7 +114,7 @@ export class ThreadedMember extends LocalMember {
     })
   }
 
-  hear({ health = this.#threadHealth, held = this.#threadHeld, storeBytes, hasMail, line }: ThreadMessage): void {
+  receive({ health = this.#threadHealth, held = this.#threadHeld, storeBytes, hasMail, line }: ThreadMessage): void {
     this.#silentChecks = 0
     this.#threadHealth = health
     this.#threadHeld = held

@@ -12,7 +12,7 @@
 import { defaultCodec } from '../../base/codec/values.ts'
 import { MeshError } from '../../base/errors.ts'
 import { getOrMake } from '../../base/get-or-make.ts'
-import { guarded, tellEach } from '../../base/observe/events.ts'
+import { guarded, notifyEach } from '../../base/observe/events.ts'
 import type { Cancel } from '../../base/ports/runtime.ts'
 import type { MemberRecord } from '../../cluster/membership/view.ts'
 import { LISTENED_MAX } from '../../cluster/rpc/topic-messages.ts'
@@ -153,7 +153,7 @@ export class Topics {
   /** Listeners run outside any request context. Otherwise they would see that of the first publisher in this turn. */
   #deliver(topic: string, delivery: Delivery): void {
     const listeners = this.#listeners.get(topic)
-    if (listeners !== undefined) this.#deps.detach(() => tellEach(listeners, listener => listener(delivery)))
+    if (listeners !== undefined) this.#deps.detach(() => notifyEach(listeners, listener => listener(delivery)))
   }
 
   #reportGap(topics: readonly string[]): void {
@@ -161,7 +161,7 @@ export class Topics {
       if (!this.#listeners.has(topic)) continue
       this.#deps.stats.topicGapsTotal++
       const listeners = this.#gapListeners.get(topic)
-      if (listeners !== undefined) this.#deps.detach(() => tellEach(listeners, listener => listener()))
+      if (listeners !== undefined) this.#deps.detach(() => notifyEach(listeners, listener => listener()))
     }
   }
 

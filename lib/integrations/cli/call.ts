@@ -34,7 +34,7 @@ export interface Call extends Settings {
   readonly timeoutMs: number
   show(answer: Answer): void
   /** Waits until stdout has drained. Resolves to false once it is closed, so that a command can stop printing. */
-  isRead(): Promise<boolean>
+  waitForDrain(): Promise<boolean>
 }
 
 /** The command line is wrong. The message says what to write instead. */

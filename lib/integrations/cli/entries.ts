@@ -65,7 +65,7 @@ export function keys(call: Call, cacheName: string): Promise<void> {
   return withMesh(call, async mesh => {
     const cache = await cacheOf(mesh, cacheName, call)
     for await (const key of cache.keys(range)) {
-      if (!(await call.isRead())) return
+      if (!(await call.waitForDrain())) return
       call.show({ lines: textLines([keyText(key)]), json: key })
     }
   })

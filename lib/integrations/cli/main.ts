@@ -37,10 +37,13 @@ async function run(argv: readonly string[]): Promise<void> {
   if (invocation.kind === 'help') return print(invocation.text)
   const { command, args, options, timeoutMs } = invocation
   const terminal = new Terminal({ isJson: options.json === true })
-  await command.run({ options, timeoutMs, env: process.env, isRead, show: answer => terminal.show(answer) }, ...args)
+  await command.run(
+    { options, timeoutMs, env: process.env, waitForDrain, show: answer => terminal.show(answer) },
+    ...args
+  )
 }
 
-async function isRead(): Promise<boolean> {
+async function waitForDrain(): Promise<boolean> {
   if (process.stdout.writableNeedDrain) await new Promise(resolve => process.stdout.write('', resolve))
   return outputError === undefined
 }

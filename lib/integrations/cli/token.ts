@@ -3,13 +3,13 @@
  *
  * The token is derived from the secret of the mesh, so this command computes it without contacting any member.
  */
-import { Lock } from '../dashboard/token.ts'
+import { TokenGuard } from '../dashboard/token.ts'
 import { type Call, textLines } from './call.ts'
 import { joinMesh } from './connect.ts'
 
 export async function token(call: Call): Promise<void> {
   const mesh = await joinMesh(call, { listen: false, discovery: [] })
-  const accessToken = await new Lock(mesh).token()
+  const accessToken = await new TokenGuard(mesh).token()
   await mesh.leave()
   call.show({
     json: { token: accessToken },

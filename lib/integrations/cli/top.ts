@@ -45,7 +45,7 @@ export function top(call: Call): Promise<void> {
       snapshots.push(await snapshotOf(mesh, call))
       if (snapshots.length > SNAPSHOTS_MAX) snapshots.shift()
       call.show(answerOf(mesh.name, overviewOf(snapshots)))
-    } while (!call.options.once && (await call.isRead()))
+    } while (!call.options.once && (await call.waitForDrain()))
   })
 }
 

@@ -20,7 +20,7 @@ import { Journal } from './journal.ts'
 import { serve } from './node-server.ts'
 import { json, pageFile, redirect, text } from './responses.ts'
 import { Sampler } from './sampler.ts'
-import { Lock } from './token.ts'
+import { TokenGuard } from './token.ts'
 import { Viewers } from './viewers.ts'
 import { type Connection, type Visit, visitOf } from './visit.ts'
 
@@ -94,7 +94,7 @@ const OPTIONS = ['path', 'authorize', 'actions']
 export function dashboard(mesh: Mesh, options: DashboardOptions = {}): Dashboard {
   checkMesh(mesh)
   const path = checkedPath(options)
-  const lock = new Lock(mesh)
+  const lock = new TokenGuard(mesh)
   const page = new DashboardHandler(mesh, lock, options)
 
   const terminal = new TerminalLine(
@@ -149,7 +149,7 @@ class DashboardHandler {
   readonly #viewers: Viewers
   readonly #actions: Actions
 
-  constructor(mesh: Mesh, lock: Lock, { authorize, actions = {} }: DashboardOptions) {
+  constructor(mesh: Mesh, lock: TokenGuard, { authorize, actions = {} }: DashboardOptions) {
     this.#mesh = mesh
     this.#answerUnauthenticated =
       authorize === undefined ? visit => lock.answer(visit) : visit => refusalOf(visit, authorize)

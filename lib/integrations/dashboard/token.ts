@@ -15,7 +15,7 @@ import { entrance, lockedPage, text } from './responses.ts'
 import type { Visit, Visitor } from './visit.ts'
 
 /** Lets in visitors who know the access token. */
-export class Lock {
+export class TokenGuard {
   readonly #mesh: Pick<Mesh, 'name' | 'secretsFor'>
   #tokens: Promise<readonly string[]> | undefined
 

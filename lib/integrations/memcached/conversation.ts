@@ -29,7 +29,7 @@ interface Request {
 /** A reply is a Latin-1 string. It is empty for a request with `noreply`. */
 export class MemcachedConversation implements Conversation<Request, string> {
   readonly hasQuietCommands = true
-  isOver = false
+  hasQuit = false
   isDisconnected = false
   readonly #cache: Database
   readonly #input = new Input()
@@ -60,8 +60,8 @@ export class MemcachedConversation implements Conversation<Request, string> {
     if (end === undefined) return undefined
     const text = this.#input.line(end)
     const words = text.split(' ').filter(Boolean)
-    this.isOver = isLast(text, words)
-    if (this.isOver) return undefined
+    this.hasQuit = isLast(text, words)
+    if (this.hasQuit) return undefined
     const request = requestOf(words)
     // Otherwise the lines of a refused value would run as commands.
     if (request.refusal !== undefined) this.#input.skip(request.blockBytes)

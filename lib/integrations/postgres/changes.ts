@@ -32,7 +32,7 @@ const REMOVED_MAX = 100_000
  */
 const KEPT_S = 600
 
-export interface Place {
+export interface Position {
   /** Seconds since 1970, by the clock of the database. */
   readonly at: number
   readonly snapshot: string
@@ -137,7 +137,7 @@ DELETE FROM cachemesh.changes WHERE ctid ${EQ} ANY (ARRAY(SELECT found.ctid FROM
     ORDER BY xid LIMIT ${REMOVED_MAX})
 ) found LIMIT ${REMOVED_MAX}))`
 
-export async function placeNow(connection: Connection): Promise<Place> {
+export async function placeNow(connection: Connection): Promise<Position> {
   return answerOf(await connection.query(NOW))
 }
 
@@ -149,10 +149,10 @@ export async function placeNow(connection: Connection): Promise<Place> {
  */
 export async function readChanges(
   connection: Connection,
-  since: Place,
+  since: Position,
   sources: readonly string[],
   handler: ChangeHandler
-): Promise<Place | undefined> {
+): Promise<Position | undefined> {
   const now = await placeNow(connection)
   if (isOld(since, now) || snapshotOf(now).next < snapshotOf(since).next) return undefined
   const ranges = endedBetween(since, now)
@@ -196,7 +196,7 @@ async function readPage(
  * The transactions that have completed between two places, in their order. Open ones are left out, because they may be
  * huge.
  */
-function endedBetween(since: Place, now: Place): Range[] {
+function endedBetween(since: Position, now: Position): Range[] {
   const before = snapshotOf(since)
   const later = snapshotOf(now)
   const ranges = before.open.filter(xid => !later.open.includes(xid)).map(xid => ({ first: xid, end: xid + 1n }))
@@ -214,12 +214,12 @@ function after({ span, xid, id }: Found, spans: readonly Span[]): Span[] {
 }
 
 /** True if the changes before a place may be removed. */
-export function isOld(place: Place, now: Pick<Place, 'at'>): boolean {
+export function isOld(place: Position, now: Pick<Position, 'at'>): boolean {
   return now.at - place.at > KEPT_S
 }
 
 /** Removes the changes that were committed before a place. */
-export async function removeChanges(connection: Connection, before: Place): Promise<void> {
+export async function removeChanges(connection: Connection, before: Position): Promise<void> {
   await connection.query(REMOVE, before.snapshot)
 }
 
@@ -227,7 +227,7 @@ export async function removeChanges(connection: Connection, before: Place): Prom
  * A snapshot is written as `first open:next:all open`. All transactions before `next` have completed, except the open
  * ones.
  */
-function snapshotOf({ snapshot }: Place): { readonly next: bigint; readonly open: readonly bigint[] } {
+function snapshotOf({ snapshot }: Position): { readonly next: bigint; readonly open: readonly bigint[] } {
   const [, next = '', open = ''] = snapshot.split(':')
   return { next: BigInt(next), open: open === '' ? [] : open.split(',').map(BigInt) }
 }

@@ -25,7 +25,7 @@ import {
   type Change,
   type ChangeHandler,
   isOld,
-  type Place,
+  type Position,
   placeNow,
   readChanges,
   removeChanges
@@ -65,7 +65,7 @@ interface Shared {
   /** By the wall clock of the reader. Only a process that starts needs it. */
   readonly savedAtMs: number
   /** The newest place comes first. */
-  readonly places: readonly Place[]
+  readonly places: readonly Position[]
   /** The digest of the triggers. */
   readonly digest: string
 }
@@ -238,7 +238,7 @@ export class Follower {
       this.#round = shared?.round ?? 0
       // Make the first save due at once, so that the other members see this reader and do not take over too.
       this.#roundMs = Number.NEGATIVE_INFINITY
-      let places: readonly Place[] = shared?.digest === database.digest ? shared.places : []
+      let places: readonly Position[] = shared?.digest === database.digest ? shared.places : []
       let place = places[1] ?? places[0]
       const sources = [...new Set(database.triggers.map(({ source }) => source))]
       const handler: ChangeHandler = {
@@ -291,7 +291,7 @@ export class Follower {
    * Starts from the current place. The missed changes are unknown, so the caches are cleared. The clear also keeps
    * loads in flight from being stored.
    */
-  async #beginAnew({ connection }: Database): Promise<Place> {
+  async #beginAnew({ connection }: Database): Promise<Position> {
     const place = await placeNow(connection)
     await this.#clear()
     return place
@@ -323,7 +323,7 @@ export class Follower {
   }
 
   /** Returns false if another member has saved since this one last read the record, or if the triggers have changed. */
-  async #save(places: readonly Place[], { connection, digest }: Database): Promise<boolean> {
+  async #save(places: readonly Position[], { connection, digest }: Database): Promise<boolean> {
     if ((await this.#inspect(connection)).digest !== digest) return false
     const shared = await this.#shared.get(this.#key)
     if (shared !== undefined && shared.round !== this.#round) return false
@@ -376,10 +376,13 @@ export class Follower {
 }
 
 /** Removes the changes that nobody needs any more, and the places before them. */
-async function withoutOld(places: readonly [Place, ...Place[]], connection: Connection): Promise<readonly Place[]> {
+async function withoutOld(
+  places: readonly [Position, ...Position[]],
+  connection: Connection
+): Promise<readonly Position[]> {
   const old = places.findIndex(place => isOld(place, places[0]))
   if (old === -1) return places
-  await removeChanges(connection, places[old] as Place)
+  await removeChanges(connection, places[old] as Position)
   return places.slice(0, old + 1)
 }
 

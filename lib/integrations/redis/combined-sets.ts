@@ -175,7 +175,7 @@ async function readAll(
     for (const [member] of scores) bytes += member.length
     if (members > MEMBERS_MAX || bytes > BYTES_MAX) throw new Unsupported(TOO_LARGE)
     sets.push(new Map(scores.map(([member, score]) => [member.toString('latin1'), score])))
-    if (turns.isOver) await turns.next()
+    if (turns.shouldYield) await turns.next()
   }
   return sets
 }

@@ -50,7 +50,7 @@ class RedisConversation implements Conversation<Request, Reply> {
     this.#requests = new RequestReader(session.isAuthenticated ? AUTHENTICATED : UNAUTHENTICATED)
   }
 
-  get isOver(): boolean {
+  get hasQuit(): boolean {
     return this.#session.isLeaving
   }
 

@@ -31,7 +31,7 @@ export async function listKeys({ cache }: Session, [, pattern]: Request): Promis
     const name = nameOf(key)
     if (name !== undefined && isWanted(name)) names.push(name)
     if (names.length > NAMES_MAX) throw new Unsupported(`ERR more than ${NAMES_MAX} keys match. Use SCAN.`)
-    if (turns.isOver) await turns.next()
+    if (turns.shouldYield) await turns.next()
   }
   return names
 }

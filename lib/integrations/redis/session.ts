@@ -1,7 +1,7 @@
 /** The state of one client as commands see it, and the parsers for the arguments of commands. */
 import type { Cache, Version } from '../../index.ts'
 import type { Use } from '../server/pipeline.ts'
-import type { Trouble } from '../server/warnings.ts'
+import type { DisconnectReason } from '../server/warnings.ts'
 import type { Waiters } from './blocking/waiters.ts'
 import { type Protocol, Refusal, type Reply } from './replies.ts'
 import type { Scripts } from './scripts/scripts.ts'
@@ -87,7 +87,7 @@ export interface Session {
   /** Sends a Pub/Sub message. */
   push(message: Reply): void
   /** Closes the connection, and logs the reason. */
-  cutOff(trouble: Trouble): void
+  cutOff(trouble: DisconnectReason): void
   /** Runs a command. It never throws, because an error is a reply too. Only the promise may fail. */
   execute(request: Request): Answer
   /** Passes a reply on, and logs it if it is `Unsupported`. A client without the password cannot write to the log. */

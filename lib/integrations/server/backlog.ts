@@ -6,7 +6,7 @@
  *   too many messages ─▶ it does so at once, because other processes go on publishing
  *   too many requests ─▶ it cuts off the client that holds the most, because half a request cannot be run
  */
-import type { Trouble } from './warnings.ts'
+import type { DisconnectReason } from './warnings.ts'
 
 /** The limit for unread replies. Unread messages of subscribers have a separate limit of the same size. */
 const BYTES_MAX = 128 * 1024 ** 2
@@ -26,7 +26,7 @@ export interface Reader {
   /** 0 if its socket has taken everything, or has closed. */
   readonly unreadBytes: number
   readonly isSubscriber: boolean
-  cutOff(trouble: Trouble): void
+  cutOff(trouble: DisconnectReason): void
 }
 
 export class Backlog {
@@ -52,18 +52,18 @@ export class Backlog {
   /**
    * Records the current memory of a client's requests and subscriptions. Over the limit, the largest client is cut off.
    */
-  holds(client: Reader, bytes: number): void {
+  setHeldBytes(client: Reader, bytes: number): void {
     this.#heldBytes += bytes - (this.#held.get(client) ?? 0)
     if (bytes === 0) this.#held.delete(client)
     else this.#held.set(client, bytes)
     if (this.#heldBytes <= HELD_BYTES_MAX) return
     const [largest] = [...this.#held].reduce((a, b) => (b[1] > a[1] ? b : a))
     largest.cutOff('requests')
-    this.holds(largest, 0)
+    this.setHeldBytes(largest, 0)
   }
 
   /** Records that more bytes are queued for this reader. */
-  grew(reader: Reader, bytes: number): void {
+  addUnread(reader: Reader, bytes: number): void {
     this.#behind.add(reader)
     this.#uncheckedBytes += bytes
     if (this.#uncheckedBytes >= CHECK_EVERY_BYTES || this.#timer === undefined) this.#check()

@@ -11,7 +11,7 @@ import { admission } from './admission.ts'
 import type { Backlog, Reader } from './backlog.ts'
 import type { Client } from './listen.ts'
 import { Pipeline, type Receiver, type Runner } from './pipeline.ts'
-import { CutOff, type Trouble } from './warnings.ts'
+import { CutOff, type DisconnectReason } from './warnings.ts'
 
 /** With more unread bytes than this, a client is behind, and its pipeline pauses. */
 const UNREAD_BYTES_MAX = 1024 ** 2
@@ -30,7 +30,7 @@ const WAITING_BYTES_MIN = 4 * 1024
 /** The protocol-specific half of a connection: it parses commands, runs them, and encodes their replies. */
 export interface Conversation<Command, Reply> extends Runner<Command, Reply> {
   /** The client has quit. The connection closes after the last reply. */
-  readonly isOver: boolean
+  readonly hasQuit: boolean
   /** True if clients may send without reading (`noreply`). They notice a closed server only when a write fails. */
   readonly hasQuietCommands: boolean
   /** The connection sets it when no reply can reach the client any more. Then reads need not run. */
@@ -102,7 +102,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
   }
 
   #countHeld(): void {
-    this.#backlog.holds(this, this.#socket.destroyed ? 0 : this.#conversation.heldBytes)
+    this.#backlog.setHeldBytes(this, this.#socket.destroyed ? 0 : this.#conversation.heldBytes)
   }
 
   end(): void {
@@ -121,7 +121,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
 
   /** No more commands are read. */
   get #isEnding(): boolean {
-    return this.#isServerClosing || this.#isUnreadable || this.#conversation.isOver
+    return this.#isServerClosing || this.#isUnreadable || this.#conversation.hasQuit
   }
 
   /**
@@ -199,11 +199,11 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
 
   mayHold(bytes: number): boolean {
     if (!this.isBehind) return true
-    this.#backlog.grew(this, bytes)
+    this.#backlog.addUnread(this, bytes)
     return !this.#backlog.isFull
   }
 
-  cutOff(trouble: Trouble): void {
+  cutOff(trouble: DisconnectReason): void {
     if (!this.#socket.destroyed) this.#socket.destroy(new CutOff(trouble))
   }
 
@@ -227,7 +227,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     this.#socket.write(mustWait ? Buffer.alloc(part.length, part, 'latin1') : part, 'latin1')
     // The event `close` comes only after the work of this turn.
     if (this.#socket.errored) this.#conversation.isDisconnected = true
-    if (this.#socket.writableLength > 0) this.#backlog.grew(this, part.length)
+    if (this.#socket.writableLength > 0) this.#backlog.addUnread(this, part.length)
   }
 
   /**

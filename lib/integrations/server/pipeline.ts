@@ -116,7 +116,7 @@ export class Pipeline<Command, Reply> {
   async take(next: () => Command | undefined): Promise<void> {
     this.#turns = new Turns()
     for (let command = next(); command !== undefined; command = next()) {
-      if (this.#turns.isOver) await this.#turns.next()
+      if (this.#turns.shouldYield) await this.#turns.next()
       if (this.#join(command)) continue
       while (!this.#isEmpty) await this.untilEmpty()
       this.#runFirst(command)
@@ -227,7 +227,7 @@ export class Pipeline<Command, Reply> {
     for (let step = this.#takeDue(); step !== undefined; step = this.#takeDue()) {
       this.#run(step)
       this.#sendReady()
-      if (this.#turns.isOver) void this.#rest()
+      if (this.#turns.shouldYield) void this.#rest()
     }
     if (this.#steps.length === 0) this.#emptied()
   }

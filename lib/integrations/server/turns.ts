@@ -20,7 +20,7 @@ export async function chosenFrom<T>(
   const chosen: T[] = []
   for await (const item of items) {
     if (isWanted(item)) chosen.push(item)
-    if (turns.isOver) await turns.next()
+    if (turns.shouldYield) await turns.next()
   }
   return chosen
 }
@@ -44,7 +44,7 @@ export class Turns {
   #startMs = performance.now()
 
   /** True if this task has used up its time slice, and should await `next`. */
-  get isOver(): boolean {
+  get shouldYield(): boolean {
     return performance.now() - this.#startMs > Math.max(PIECE_MS_MIN, PIECE_MS_MAX / (1 + Turns.#resting))
   }
 

@@ -15,13 +15,13 @@ const MESSAGES = {
   accept: 'cannot accept a client. Check the free memory, and the limit of open files.'
 } as const
 
-export type Trouble = keyof typeof MESSAGES
+export type DisconnectReason = keyof typeof MESSAGES
 
 /** The server closes a socket with this error. */
 export class CutOff extends Error {
-  readonly trouble: Trouble
+  readonly trouble: DisconnectReason
 
-  constructor(trouble: Trouble) {
+  constructor(trouble: DisconnectReason) {
     super(`The protocol server ${MESSAGES[trouble]}`)
     this.trouble = trouble
   }
@@ -29,7 +29,7 @@ export class CutOff extends Error {
 
 /** Clients reconnect at once, so each kind of trouble is logged only once a minute. */
 export function warnOfTroubles(mesh: Pick<Mesh, 'warn'>, server: Server, address: string): void {
-  const warn = (trouble: Trouble, detail: string | undefined): void => {
+  const warn = (trouble: DisconnectReason, detail: string | undefined): void => {
     const message = `The protocol server at ${address} ${MESSAGES[trouble]}${detail ? ` (${detail})` : ''}`
     mesh.warn('CACHEMESH_SERVER', message, `${trouble} at ${address}`)
   }

@@ -107,7 +107,7 @@ export class LogRecovery<P extends NewPrimary> {
   }
 
   /** Handles the state that a member has reported. Its log is fenced from now on. */
-  answered(id: PeerId, state: LogState): void {
+  handleState(id: PeerId, state: LogState): void {
     const other = this.#progressTracker.find(id)
     if (other?.phase !== 'asked') return
     other.phase = 'heard'

@@ -69,7 +69,7 @@ export class Partition {
   }
 
   /** Created lazily, because a member of a large mesh never takes over most partitions. */
-  get otherLogs(): LogRecovery<Partition> {
+  get logRecovery(): LogRecovery<Partition> {
     this.#logRecovery ??= new LogRecovery<Partition>(this, this.#deps)
     return this.#logRecovery
   }
@@ -114,14 +114,14 @@ export class Partition {
     if (others.length === 0 && this.promised === NO_EPOCH && this.log.isUnused) return this.#takeUnused(epoch)
     this.mayAnswer = this.#mayAnswerAlone(others)
     this.resign()
-    if (this.promised.member !== this.#deps.self) this.otherLogs.observeForeignEpoch(this.promised)
+    if (this.promised.member !== this.#deps.self) this.logRecovery.observeForeignEpoch(this.promised)
     this.epoch = epoch
     this.promised = epoch
     this.role = 'taking'
     this.progressTracker.reset(others)
     for (const id of others) this.#deps.ask(this, id)
     this.#deps.progressed(this)
-    this.otherLogs.chooseIfAllReplied()
+    this.logRecovery.chooseIfAllReplied()
   }
 
   /** Fast path for the first member of a mesh, which takes all partitions, none of which has ever had a record. */
@@ -198,7 +198,7 @@ export class Partition {
     for (const id of newcomers) this.progressTracker.requestState(id, placed.includes(id))
     for (const other of this.progressTracker.all)
       if (other.phase === 'asked') other.mayBeNewer ||= placed.includes(other.id)
-    if (this.role === 'taking') this.otherLogs.chooseIfAllReplied()
+    if (this.role === 'taking') this.logRecovery.chooseIfAllReplied()
     const isUnchanged = removed.length + this.progressTracker.all.length === 0 && !this.progressTracker.has(0)
     if (this.role === 'primary' && !isUnchanged) this.progressTracker.ranksChanged()
   }

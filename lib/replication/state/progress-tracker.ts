@@ -390,7 +390,7 @@ export class ProgressTracker<P extends Primary> {
   }
 
   /** The position that this follower has acknowledged. Undefined if it is not following. */
-  heldOf(id: PeerId): number | 'full' | undefined {
+  ackedPositionOf(id: PeerId): number | 'full' | undefined {
     const other = this.find(id)
     // If the records have expired, an empty replica lacks nothing, and is never sent a part.
     if (other === undefined && !this.has(this.#rankOf(id))) return this.#last

@@ -553,7 +553,7 @@ describe('a cut between two regions', () => {
     t.cut(EU, US)
     await t.until(products(t, 3).set(key, 'earlier'))
     await t.run('1s')
-    const note = vi.spyOn(FollowerStream.prototype, 'note').mockImplementation(() => {})
+    const note = vi.spyOn(FollowerStream.prototype, 'markPending').mockImplementation(() => {})
     await t.until(products(t, 2).set(key, 'later'))
     watch(t, mesh(t, 2).leave())
     while (primaryOfKey(t, key) === 2) await t.world.run(0.5)

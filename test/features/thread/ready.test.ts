@@ -75,7 +75,7 @@ it.each([
   const t = await formed(2, { seed: 11 })
   vi.spyOn(keysMember(t), 'leaveWithin').mockImplementation(leave)
   const member = await application(t, () => [THREAD_ADDRESS])
-  member.hear({ held: { partitions: 2, records: 3, bytes: 300 } })
+  member.receive({ held: { partitions: 2, records: 3, bytes: 300 } })
   expect((await t.until(member.leave())).remaining).toEqual({ partitions: 2, records: 3 })
   expect(member.memberStats().warnings.at(-1)).toMatchObject({
     code: 'CACHEMESH_THREAD',
@@ -95,7 +95,7 @@ it('gives its thread the time that the values there need to move', async () => {
   const t = await formed(2, { seed: 9 })
   const leave = vi.spyOn(keysMember(t), 'leaveWithin')
   const member = await application(t, () => [THREAD_ADDRESS])
-  member.hear({ held: { partitions: 1, records: 256, bytes: 256 * 1024 ** 2 } })
+  member.receive({ held: { partitions: 1, records: 256, bytes: 256 * 1024 ** 2 } })
   await t.until(member.leave())
   expect(leave).toHaveBeenCalledWith({ deadlineMs: expect.closeTo(16_000), extraMs: 9_000 })
 })
@@ -128,7 +128,7 @@ it('is safe to stop after it has left, whatever its thread has told before', asy
 /** The thread reports its health for so many seconds. The application is live all the time. */
 async function expectLive(t: Cluster, member: ThreadedMember, seconds: number): Promise<void> {
   for (let i = 0; i < seconds * 2; i++) {
-    member.hear({ health: mesh(t, 0).health() })
+    member.receive({ health: mesh(t, 0).health() })
     await t.run('500ms')
     expect(member.health().live.ok).toBe(true)
   }
@@ -143,7 +143,7 @@ it.each([
   const member = await application(t, () => [THREAD_ADDRESS])
   const leaving = watch(t, member.leave())
   for (let second = 0; second < 10; second++) {
-    if (second < reports) member.hear({})
+    if (second < reports) member.receive({})
     await t.run('1s')
   }
   expect(leaving.state).toBe(state)
@@ -159,7 +159,7 @@ it('waits for its thread to exit after a handover that has outlasted the default
   const member = await application(t, () => [THREAD_ADDRESS], { ...threadOf(t), stop: () => t.sleep('2s').then(ended) })
   const leaving = watch(t, member.leave())
   while (leaving.state === 'pending') {
-    member.hear({})
+    member.receive({})
     await t.run('500ms')
   }
   expect(ended).toHaveBeenCalled()

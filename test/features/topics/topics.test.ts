@@ -217,7 +217,7 @@ describe('a listener', () => {
     const received = await listenInAll(t)
     const parts = [{ topic: 'prices', messageBytes: 2, offset: 0, bytes: Uint8Array.of(99, 1) }]
     const { client } = (mesh(t, 1) as LocalMember).modules
-    await t.until(client.ask('member-0', { type: 'publish', number: 9, missed: [], parts }, { timeoutMs: 100 }))
+    await t.until(client.request('member-0', { type: 'publish', number: 9, missed: [], parts }, { timeoutMs: 100 }))
     await t.run(50)
     expect(received.map(messagesOf)).toEqual([[], []])
     expect(mesh(t, 0).stats().linksRefusedTotal).toBe(1)

@@ -13,8 +13,8 @@ it('keys waits for its reader before each line', async () => {
   vi.spyOn(connect, 'withMesh').mockImplementation((_, work) => work(mesh))
   vi.spyOn(reports, 'cacheOf').mockResolvedValue(cache)
   const show = vi.fn()
-  const isRead = async () => show.mock.calls.length < 2
-  await keys({ options: {}, timeoutMs: 60_000, env: {}, show, isRead } satisfies Call, 'products')
+  const waitForDrain = async () => show.mock.calls.length < 2
+  await keys({ options: {}, timeoutMs: 60_000, env: {}, show, waitForDrain } satisfies Call, 'products')
   expect(show).toHaveBeenCalledTimes(2)
 })
 
@@ -26,7 +26,7 @@ it('clear takes the first parts of a list key as its prefix', async () => {
   vi.spyOn(connect, 'withMesh').mockImplementation((_, work) => work(mesh))
   vi.spyOn(reports, 'cacheOf').mockResolvedValue(cache)
   const options = { prefix: '["user"]' }
-  await clear({ options, timeoutMs: 60_000, env: {}, show: vi.fn(), isRead: async () => true }, 'products')
+  await clear({ options, timeoutMs: 60_000, env: {}, show: vi.fn(), waitForDrain: async () => true }, 'products')
   expect(await cache.hasMany(all)).toEqual([false, true, true])
 })
 
@@ -36,6 +36,6 @@ it('get does not blame the command line for a value that it cannot decode', asyn
   const getEntry = () => Promise.reject(new MeshError('ERR_MESH_VALUE', 'it was written with a codec'))
   vi.spyOn(connect, 'withMesh').mockImplementation((_, work) => work(mesh))
   vi.spyOn(reports, 'cacheOf').mockResolvedValue({ ...cache, getEntry })
-  const call = { options: {}, timeoutMs: 60_000, env: {}, show: vi.fn(), isRead: async () => true }
+  const call = { options: {}, timeoutMs: 60_000, env: {}, show: vi.fn(), waitForDrain: async () => true }
   await expect(get(call, 'products', 'lamp')).rejects.toThrow(Refused)
 })

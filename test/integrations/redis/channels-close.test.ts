@@ -18,7 +18,7 @@ it('a closing server passes on the messages that wait', async () => {
   socket.write(`AUTH ${password}\r\nSUBSCRIBE news\r\n`)
   while (!text.includes('news')) await once(socket, 'data')
   // Each message gets a turn of its own.
-  vi.spyOn(Turns.prototype, 'isOver', 'get').mockReturnValue(true)
+  vi.spyOn(Turns.prototype, 'shouldYield', 'get').mockReturnValue(true)
   for (let i = 0; i < 50; i++) mesh.topic('redis').publish([Buffer.from('news'), Buffer.from('hello')])
   await once(socket, 'data')
   await Promise.all([server.close(), once(socket, 'close')])

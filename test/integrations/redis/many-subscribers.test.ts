@@ -6,7 +6,7 @@ import type { Written } from '../../../lib/integrations/redis/replies.ts'
 import { Turns } from '../../../lib/integrations/server/turns.ts'
 
 it('a burst reaches the subscribers in order over several turns, written once for each protocol', async () => {
-  vi.spyOn(Turns.prototype, 'isOver', 'get').mockReturnValue(true)
+  vi.spyOn(Turns.prototype, 'shouldYield', 'get').mockReturnValue(true)
   const on = vi.fn((_: (message: Buffer[]) => void) => () => {})
   const channels = new Channels({ on, onGap: vi.fn(), flush: async () => {} } as never, { add: vi.fn() } as never)
   const heard: Written[] = []

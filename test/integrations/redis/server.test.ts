@@ -155,13 +155,13 @@ describe('a client', () => {
   })
 
   it('gets all replies after it has closed its side', async () => {
-    vi.spyOn(Turns.prototype, 'isOver', 'get').mockReturnValue(true)
+    vi.spyOn(Turns.prototype, 'shouldYield', 'get').mockReturnValue(true)
     const socket = connect(server.address).end('INCR ended\r\n'.repeat(100))
     expect((await socket.toArray()).join('')).toMatch(/^:1\r\n.*:100\r\n$/s)
   })
 
   it('loses no command if it goes without its replies', async () => {
-    vi.spyOn(Turns.prototype, 'isOver', 'get').mockReturnValue(true)
+    vi.spyOn(Turns.prototype, 'shouldYield', 'get').mockReturnValue(true)
     const socket = connect(server.address)
     socket.write('INCR gone\r\n'.repeat(100), () => socket.destroy())
     await vi.waitUntil(async () => (await redis.get('gone')) === '100', 600_000)
@@ -274,7 +274,7 @@ describe('a client that asks for too much', () => {
   })
 
   it('gets all replies if its requests take many turns', { tags: ['long'] }, async () => {
-    vi.spyOn(Turns.prototype, 'isOver', 'get').mockReturnValue(true)
+    vi.spyOn(Turns.prototype, 'shouldYield', 'get').mockReturnValue(true)
     const replies = await talk('PING\r\n'.repeat(50_000))
     expect(replies.length).toBe('+PONG\r\n'.length * 50_000 + '+OK\r\n'.length)
   })

@@ -20,7 +20,7 @@ beforeEach(async () => {
 function send(command: string, takesMs: number, isUnauthenticated = false): void {
   const received: string[] = []
   const conversation: Conversation<string, string> = {
-    isOver: false,
+    hasQuit: false,
     hasQuietCommands: false,
     heldBytes: 0,
     isUnauthenticated,

@@ -25,10 +25,10 @@ it('cuts off only the client that holds the most, and only beyond the limit', ()
   const clientOf = (name: string) => ({ unreadBytes: 0, isSubscriber: false, cutOff: () => void cut.push(name) })
   const large = clientOf('large')
   const small = clientOf('small')
-  backlog.holds(large, 200 * MB)
-  for (const bytes of [40 * MB, 50 * MB]) backlog.holds(small, bytes)
+  backlog.setHeldBytes(large, 200 * MB)
+  for (const bytes of [40 * MB, 50 * MB]) backlog.setHeldBytes(small, bytes)
   expect(cut).toEqual([])
-  for (const bytes of [60 * MB, 250 * MB]) backlog.holds(small, bytes)
+  for (const bytes of [60 * MB, 250 * MB]) backlog.setHeldBytes(small, bytes)
   expect(cut).toEqual(['large'])
 })
 
@@ -45,7 +45,7 @@ it.each([
   ['patterns', `PSUBSCRIBE ${NAMES}\r\n`, 'PUNSUBSCRIBE\r\n'],
   ['channels of a client that goes', `SUBSCRIBE ${NAMES}\r\n`, 'QUIT\r\n']
 ])('counts %s until the end', async (_, beginning, end) => {
-  const holds = vi.spyOn(Backlog.prototype, 'holds')
+  const holds = vi.spyOn(Backlog.prototype, 'setHeldBytes')
   const socket = connect(path).resume()
   onTestFinished(() => {
     holds.mockRestore()

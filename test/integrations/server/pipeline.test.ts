@@ -19,7 +19,7 @@ const write = (...keys: number[]): Command => ({ ...read(...keys), isWrite: true
 const times = (length: number, make: (i: number) => Command | Command[]) =>
   Array.from({ length }, (_, i) => make(i)).flat()
 
-beforeEach(() => void vi.spyOn(Turns.prototype, 'isOver', 'get').mockReturnValue(false))
+beforeEach(() => void vi.spyOn(Turns.prototype, 'shouldYield', 'get').mockReturnValue(false))
 
 function piped(commands: readonly Command[], onRun?: (command: Command, running: readonly Command[]) => void) {
   const running = new Map<Command, (reply: Command) => void>()
@@ -83,9 +83,9 @@ it('shares the time of a turn between the clients that wait for it', async () =>
   const turns = new Turns()
   now.mockReturnValue(2)
   const others = Array.from({ length: 9 }, () => new Turns().next())
-  expect(turns.isOver).toBe(true)
+  expect(turns.shouldYield).toBe(true)
   await Promise.all(others)
-  expect(turns.isOver).toBe(false)
+  expect(turns.shouldYield).toBe(false)
 })
 
 it('runs a read again if the server had no capacity for its reply, but no write', async () => {
@@ -119,7 +119,7 @@ it.each([read, write])('keeps few large replies behind a slow command', async ki
 
 it('ends its turn between commands that have waited', async () => {
   const { sent, end } = piped([write(1), ...times(20, () => ({ ...write(1), isAtOnce: true }))])
-  vi.spyOn(Turns.prototype, 'isOver', 'get').mockReturnValue(true)
+  vi.spyOn(Turns.prototype, 'shouldYield', 'get').mockReturnValue(true)
   await end()
   expect(sent).toHaveLength(2)
   await vi.waitUntil(() => sent.length === 21, 600_000)

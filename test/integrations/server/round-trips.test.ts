@@ -29,7 +29,7 @@ afterAll(async () => {
 
 /** Holds each call of the cache until the next turn. The result gets the number of calls in each turn. */
 function countRounds(): number[] {
-  vi.spyOn(Turns.prototype, 'isOver', 'get').mockReturnValue(false)
+  vi.spyOn(Turns.prototype, 'shouldYield', 'get').mockReturnValue(false)
   const cache = mesh.cache<unknown>('redis')
   const rounds: number[] = []
   const held: (() => void)[] = []

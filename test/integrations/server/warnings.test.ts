@@ -31,7 +31,7 @@ async function serverWith(trouble: Trouble = () => {}) {
 }
 
 it.each<[string, Trouble]>([
-  ['waiting arguments', (client, backlog) => backlog.holds(client, 2 ** 30)],
+  ['waiting arguments', (client, backlog) => backlog.setHeldBytes(client, 2 ** 30)],
   ['unread replies', client => client.cutOff('replies')],
   ['unread messages', client => client.cutOff('messages')]
 ])('names a client with too many %s once, although it comes again', async (reason, trouble) => {

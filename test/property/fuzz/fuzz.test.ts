@@ -201,7 +201,7 @@ describe('the fuzzer finds', () => {
     const clock = { ...times, after: () => () => {}, defer: () => {} }
     const { onFrame } = Links.prototype
     vi.spyOn(Links.prototype, 'onFrame').mockImplementation(function (this: Links, peer, lane, bytes) {
-      new MeshClock(clock).hear(1)
+      new MeshClock(clock).observe(1)
       onFrame.call(this, peer, lane, bytes)
     })
     expect(await failureInMember()).toMatch(/changed the member/)

@@ -26,7 +26,7 @@ describe('a counter', () => {
     await addToAll()
     await t.run('1s')
     // The backups hear nothing of the second add.
-    vi.spyOn(FollowerStream.prototype, 'note').mockImplementation(() => {})
+    vi.spyOn(FollowerStream.prototype, 'markPending').mockImplementation(() => {})
     await addToAll()
     loseLinksTo(t, 0)
     await t.run(5)

@@ -73,10 +73,10 @@ it('many listings at once ask for a few pages at a time', async () => {
   const t = await formed(2, { seed: 8_510, start: member => member.cache('products', { ttl: '1h' }) })
   await t.until(products<number>(t, 0).set('key', 1))
   const { client } = (mesh(t, 0) as LocalMember).modules
-  const ask = client.ask.bind(client)
+  const ask = client.request.bind(client)
   let open = 0
   let most = 0
-  vi.spyOn(client, 'ask').mockImplementation((member, request, terms) => {
+  vi.spyOn(client, 'request').mockImplementation((member, request, terms) => {
     if (request.type !== 'keys') return ask(member, request, terms)
     most = Math.max(most, ++open)
     return ask(member, request, terms).finally(() => open--)

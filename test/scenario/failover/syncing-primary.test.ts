@@ -9,9 +9,9 @@ import { errorOf, keysOf, mesh, products, times, withProducts } from '../../supp
 
 /** Delays the first step of each takeover, in which the new primary asks the others for the state of their logs. */
 function delayTakeovers(t: Cluster, delayMs: number): void {
-  const { ask } = LogFetcher.prototype
-  vi.spyOn(LogFetcher.prototype, 'ask').mockImplementation(function (this: LogFetcher, ...question) {
-    void t.sleep(delayMs).then(() => ask.apply(this, question))
+  const { requestState } = LogFetcher.prototype
+  vi.spyOn(LogFetcher.prototype, 'requestState').mockImplementation(function (this: LogFetcher, ...question) {
+    void t.sleep(delayMs).then(() => requestState.apply(this, question))
   })
 }
 

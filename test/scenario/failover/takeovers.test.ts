@@ -78,7 +78,7 @@ it('a repeated write resolves at the next primary, although its value has expire
 
 /** Member 2 writes values that no backup gets. Then it leaves, and pauses while member 1 takes its keys. */
 async function writeLeaveAndStall(t: Cluster, keys: readonly string[], value: string): Promise<void> {
-  const note = vi.spyOn(FollowerStream.prototype, 'note').mockImplementation(() => {})
+  const note = vi.spyOn(FollowerStream.prototype, 'markPending').mockImplementation(() => {})
   await t.until(products(t, 2).setMany(keys.map(key => [key, value])))
   watch(t, mesh(t, 2).leave())
   await untilSyncing(t, 1)
@@ -126,7 +126,7 @@ it('a read also waits if the link breaks while a newcomer fetches the last write
   await t.run('3s')
   t.restart(2)
   while (t.partsOf(2).membership.self.weight === 0) await t.run(1)
-  vi.spyOn(FollowerStream.prototype, 'note').mockImplementation(() => {})
+  vi.spyOn(FollowerStream.prototype, 'markPending').mockImplementation(() => {})
   const fetch = vi.spyOn(LogFetcher.prototype, 'fetch').mockImplementationOnce(() => {})
   await t.until(products(t, 1).set(key, 'new'))
   while (fetch.mock.calls.length === 0) await t.run(1)
@@ -235,7 +235,7 @@ it('two newcomers fetch the rest from the last member, which has left before all
   await t.until(Promise.all([mesh(t, 1).leave(), mesh(t, 2).leave()]))
   const keys = times(20, i => `key-${i}`)
   await t.until(products(t, 0).setMany(keys.map(key => [key, key])))
-  const note = vi.spyOn(FollowerStream.prototype, 'note').mockImplementation(() => {})
+  const note = vi.spyOn(FollowerStream.prototype, 'markPending').mockImplementation(() => {})
   t.restart(1)
   t.restart(2)
   await t.run('500ms')
@@ -276,7 +276,7 @@ it('a write that waits for its backup does not lift the transfer rate for a newc
   const [key] = keysHeldBy(t, 1, 2, 0, 1) as [string]
   await t.until(mesh(t, 2).leave())
   await t.run('3s')
-  vi.spyOn(ProgressTracker.prototype, 'heldOf').mockReturnValue(0)
+  vi.spyOn(ProgressTracker.prototype, 'ackedPositionOf').mockReturnValue(0)
   const writing = watch(t, products(t, 0).set(key, 1, { backupAcks: 1 }))
   t.restart(2)
   while (t.partsOf(2).store.size === 0 && writing.state === 'pending') await t.run(10)

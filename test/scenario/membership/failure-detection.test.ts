@@ -34,15 +34,15 @@ it('no member is declared dead if one path is broken, and its ends link again la
 })
 
 it('a member behind a broken path is declared dead if no other member hears it', async () => {
-  const { answered } = FailureDetector.prototype
-  vi.spyOn(FailureDetector.prototype, 'answered').mockImplementation(function (
+  const { handleProbeReply } = FailureDetector.prototype
+  vi.spyOn(FailureDetector.prototype, 'handleProbeReply').mockImplementation(function (
     this: FailureDetector,
     by,
     peer,
     _,
     nowMs
   ) {
-    answered.call(this, by, peer, false, nowMs)
+    handleProbeReply.call(this, by, peer, false, nowMs)
   })
   // The suspect may refute in time, so one history is not enough.
   const departed: string[] = []

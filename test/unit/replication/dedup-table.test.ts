@@ -12,7 +12,7 @@ it('keeps the reply of another member when its frame is overwritten', () => {
   const id = { instanceId: 1, number: 1, openFrom: 1, untilMs: 1_000 }
   const frame = Uint8Array.of(1, 2, 3)
   const reply = { type: 'applied', effect: 'written', stamp: 1, reply: frame, refusal: '' } as const
-  log.rememberOther({ id, reply }, 0, { partition: 0, namespace: 'n', key: 'k' }, 1)
+  log.rememberReplicated({ id, reply }, 0, { partition: 0, namespace: 'n', key: 'k' }, 1)
   frame.fill(0)
   expect(log.replyTo(id, 0)).toEqual({ ...reply, reply: Buffer.of(1, 2, 3) })
 })

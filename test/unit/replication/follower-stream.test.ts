@@ -45,10 +45,10 @@ function openStream(clock = new ManualClock()): Open {
   return {
     sentMs,
     sent,
-    lack: () => stream.note(partitionOf(7, false)),
+    lack: () => stream.markPending(partitionOf(7, false)),
     write(awaits = false) {
       isAwaited = awaits
-      stream.note(partitionOf(0, true), true)
+      stream.markPending(partitionOf(0, true), true)
       clock.endTurn()
       clock.pass(0.5)
       clock.endTurn()

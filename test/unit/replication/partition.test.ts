@@ -108,11 +108,11 @@ test.each([
   partition.changed(log.put(newer, []))
   const history = [...partition.log.history, { stamp: 5, member: 'b', apartFrom: 0, from: 1, lacksBelow: 0 }]
   partition.take({ ...EPOCH, stamp: 9 }, ['b'])
-  if (isLate) partition.otherLogs.choose()
+  if (isLate) partition.logRecovery.choose()
 
-  partition.otherLogs.answered('b', { ...EMPTY_LOG, depth: 1, history, upTo: 2, last: 2, stamp: newer.stamp })
+  partition.logRecovery.handleState('b', { ...EMPTY_LOG, depth: 1, history, upTo: 2, last: 2, stamp: newer.stamp })
   const entries = [{ position: 2, record: older, writes: [] }]
-  partition.otherLogs.fetched('b', { entries, isComplete: true, purged: NOTHING_PURGED, digests: undefined })
+  partition.logRecovery.fetched('b', { entries, isComplete: true, purged: NOTHING_PURGED, digests: undefined })
   expect(log.records.get('k')?.record).toBe(newer)
   expect(partition.progressTracker.partFor('b', 9)?.entries.map(({ record }) => record)).toEqual([newer])
 })
@@ -129,9 +129,9 @@ test('a primary keeps the later value without backups of the log that it begins 
   // The other side of a split has an earlier epoch than `d`, and the longer log.
   const history = [{ stamp: 2, member: 'b', apartFrom: 0, from: 0, lacksBelow: 0 }]
   partition.take({ ...EPOCH, stamp: 9 }, ['b'])
-  partition.otherLogs.answered('b', { ...EMPTY_LOG, history, upTo: 2, last: 2, stamp: later.stamp })
+  partition.logRecovery.handleState('b', { ...EMPTY_LOG, history, upTo: 2, last: 2, stamp: later.stamp })
   const entries = [{ position: 2, record: later, writes: [] }]
-  partition.otherLogs.fetched('b', { entries, isComplete: true, purged: NOTHING_PURGED, digests: undefined })
+  partition.logRecovery.fetched('b', { entries, isComplete: true, purged: NOTHING_PURGED, digests: undefined })
   expect(log.records.get('k')?.record).toBe(later)
 })
 
@@ -152,8 +152,8 @@ test('a member without a rank is released if its empty log still knows of purges
   const partition = primary(emptyLog())
   partition.progressTracker.heldBy('c')
   const purged = { ...NOTHING_PURGED, position: 1, stamp: 1 }
-  partition.otherLogs.answered('c', { ...EMPTY_LOG, history: partition.log.history, upTo: 1, purged })
-  partition.otherLogs.fetched('c', { entries: [], isComplete: true, purged, digests: undefined })
+  partition.logRecovery.handleState('c', { ...EMPTY_LOG, history: partition.log.history, upTo: 1, purged })
+  partition.logRecovery.fetched('c', { entries: [], isComplete: true, purged, digests: undefined })
   expect(isRelease(partition.progressTracker.partFor('c', 9) ?? { start: undefined })).toBe(true)
 })
 
@@ -171,7 +171,7 @@ test('a backup that has given its copy up gets no more parts', () => {
   write('k1')
   backup.dropped()
   write('k2')
-  expect([partition.progressTracker.heldOf('b'), write('k3')]).toEqual(['full', undefined])
+  expect([partition.progressTracker.ackedPositionOf('b'), write('k3')]).toEqual(['full', undefined])
 })
 
 test('files that end without a partition leave no purge that would remove the records of others', () => {
@@ -194,18 +194,18 @@ test.each([
   const between = { stamp: 5, member: 'b', apartFrom: 0 }
   partition.promise(between)
   partition.take({ ...EPOCH, stamp: 9 }, ['b'])
-  partition.otherLogs.choose()
+  partition.logRecovery.choose()
   expect(log.records.size).toBe(0)
   if (hasLostMore) partition.evicted(log.recordOf('kept', ['later']))
 
-  partition.otherLogs.answered('b', {
+  partition.logRecovery.handleState('b', {
     ...EMPTY_LOG,
     history: [{ ...between, from: 0, lacksBelow: 0 }],
     upTo: 2,
     last: 2
   })
   const entries = [kept, evicted].map((record, i) => ({ position: i + 1, record, writes: [] }))
-  partition.otherLogs.fetched('b', { entries, isComplete: true, purged: NOTHING_PURGED, digests: undefined })
+  partition.logRecovery.fetched('b', { entries, isComplete: true, purged: NOTHING_PURGED, digests: undefined })
   expect([...log.records.keys()]).toEqual(keys)
 })
 
@@ -241,10 +241,10 @@ test('a backup gets digests if the primary begins with a log that has purged a r
   const history = [{ stamp: 2, member: 'c', apartFrom: 0, from: 0, lacksBelow: 0 }]
   const purged = { ...NOTHING_PURGED, position: 3, stamp: 2 }
   partition.take({ ...EPOCH, stamp: 9 }, ['b', 'c'])
-  partition.otherLogs.answered('b', { ...EMPTY_LOG, depth: 1, history, upTo: 2, last: 2 })
-  partition.otherLogs.answered('c', { ...EMPTY_LOG, history, upTo: 2, last: 1, purged })
+  partition.logRecovery.handleState('b', { ...EMPTY_LOG, depth: 1, history, upTo: 2, last: 2 })
+  partition.logRecovery.handleState('c', { ...EMPTY_LOG, history, upTo: 2, last: 1, purged })
   const entries = [{ position: 1, record: emptyLog().recordOf('kept', ['w']), writes: [] }]
-  partition.otherLogs.fetched('c', { entries, isComplete: true, purged, digests: undefined })
+  partition.logRecovery.fetched('c', { entries, isComplete: true, purged, digests: undefined })
   expect(partition.progressTracker.partFor('b', 9)?.digests).toHaveLength(1)
 })
 
@@ -272,10 +272,10 @@ test('the purges of a half copy do not remove a record that its primary brings l
     caches: [{ namespace: record.namespace, stamp: record.stamp + 1, position: 3 }]
   }
   partition.othersChanged(['b', 'c'])
-  partition.otherLogs.answered('b', { ...EMPTY_LOG, depth: 1, history, purged })
-  partition.otherLogs.fetched('b', { entries: [], isComplete: true, purged, digests: [] })
-  partition.otherLogs.answered('c', { ...EMPTY_LOG, history, upTo: 3, last: 1, purged })
-  partition.otherLogs.fetched('c', {
+  partition.logRecovery.handleState('b', { ...EMPTY_LOG, depth: 1, history, purged })
+  partition.logRecovery.fetched('b', { entries: [], isComplete: true, purged, digests: [] })
+  partition.logRecovery.handleState('c', { ...EMPTY_LOG, history, upTo: 3, last: 1, purged })
+  partition.logRecovery.fetched('c', {
     entries: [{ position: 1, record, writes: [] }],
     isComplete: false,
     purged,

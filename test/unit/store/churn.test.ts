@@ -83,7 +83,7 @@ describe('a store in use', () => {
     const { store, model, nowMs } = churned(4, { bytesMax: 1e9, keys: 100_000, steps: 150_000 })
     expect(store.heldBytes).toBeGreaterThan(5e6)
     const before = store.heldBytes
-    for (let partition = 0; partition < 4_096; partition++) if (partition % 20 !== 0) store.cut(partition, 0)
+    for (let partition = 0; partition < 4_096; partition++) if (partition % 20 !== 0) store.truncate(partition, 0)
     for (let i = 0; i < 5_000 && store.isBehind; i++) store.expire(nowMs)
     expect(store.isBehind).toBe(false)
     expect(store.heldBytes).toBeLessThan(before / 2)
@@ -98,7 +98,7 @@ describe('a store in use', () => {
     const isListed = ({ kind, negative, expiresAtMs }: StoredRecord): boolean =>
       kind === 'value' && !negative && expiresAtMs > nowMs
     expect(new Set(found)).toEqual(new Set(present.filter(isListed).map(({ key }) => key)))
-    for (const partition of store.heldPartitions()) store.cut(partition, 0)
+    for (const partition of store.heldPartitions()) store.truncate(partition, 0)
     expect([store.size, store.bytes]).toEqual([0, 0])
   })
 
@@ -138,7 +138,7 @@ it('a few survivors of many small records keep no free rows, and all stay in the
     store.put(record)
     if (partition !== removed) survivors.push(record)
   }
-  store.cut(removed, 0)
+  store.truncate(removed, 0)
   for (let i = 0; i < 100; i++) store.expire(START_MS)
   expect(store.heldBytes).toBeLessThan(1.5e6)
   for (const record of survivors) check(isSame(store.record('free', record.key), record), 'is intact')

@@ -42,7 +42,7 @@ function storeFor(records: number, listener: Partial<RemovalListener> = {}): Set
   store.reportRemovalsTo({
     ...NO_LISTENER,
     evicted: one => evicted.push(one),
-    givenUp: partition => givenUp.push(partition),
+    partitionDropped: partition => givenUp.push(partition),
     ...listener
   })
   store.expire(1)
@@ -157,7 +157,7 @@ describe('room in a store with copies', () => {
     expect(keysHeld(setup.store, 0)).toHaveLength(5)
     setup.store.setRole(0, true)
     expect(setup.store.size).toBe(10 + 2 - setup.evicted.length)
-    for (const partition of [0, 1]) setup.store.cut(partition, 0)
+    for (const partition of [0, 1]) setup.store.truncate(partition, 0)
     expect([setup.store.size, setup.store.bytes]).toEqual([0, 0])
   })
 

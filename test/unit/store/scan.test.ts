@@ -77,7 +77,7 @@ describe('the log of a partition', () => {
     for (const change of [...changes.slice(9), ...changes.slice(0, 9)]) follower.follow(change, 1)
     expect(changesOf(follower)).toEqual(changes)
     expect([follower.lastPosition(3), follower.countOf(3, 1)]).toEqual([20, 12])
-    follower.cut(3, 15)
+    follower.truncate(3, 15)
     expect([changesOf(follower), follower.lastPosition(3)]).toEqual([changes.slice(0, 15), 15])
     expect([follower.dropExcess(3, 1), follower.countOf(3, 0)]).toEqual([6, 9])
   })

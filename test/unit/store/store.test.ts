@@ -39,7 +39,7 @@ describe('a store', () => {
     const ended: number[][] = []
     store.reportRemovalsTo({
       ...NO_LISTENER,
-      ended: (partition, position, { stamp }) => void ended.push([partition, position, stamp])
+      tombstoneExpired: (partition, position, { stamp }) => void ended.push([partition, position, stamp])
     })
     store.follow({ position: 7, record: record('s0') }, 1_500)
     store.follow({ position: 8, record: record('s1', 0, { kind: 'tombstone', stamp: 5 }) }, 1_500)

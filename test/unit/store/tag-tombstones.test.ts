@@ -197,7 +197,7 @@ describe('a value that is younger than `tombstoneTtl` when its tag is invalidate
   it('counts as purged only when that tombstone expires', () => {
     const stamps: number[] = []
     const note = (_partition: number, _position: number, { stamp }: { stamp: number }) => void stamps.push(stamp)
-    store.reportRemovalsTo({ ...NO_LISTENER, cleared: note, ended: note })
+    store.reportRemovalsTo({ ...NO_LISTENER, cleared: note, tombstoneExpired: note })
     store.put(record('one', STAMP, ['a']))
     invalidate()
     store.expire(LEFT.expiresAtMs - 1)

@@ -38,9 +38,9 @@ describe('a mesh clock', () => {
     const { mesh } = clocks()
     mesh.stamp()
     const before = mesh.now()
-    expect(mesh.hear(before + 30_000)).toBe(true)
+    expect(mesh.observe(before + 30_000)).toBe(true)
     expect(mesh.now()).toBeGreaterThanOrEqual(before + 30_000)
-    expect(mesh.hear(before - 86_400_000)).toBe(true)
+    expect(mesh.observe(before - 86_400_000)).toBe(true)
     expect(mesh.now()).toBeGreaterThanOrEqual(before + 30_000)
     expect(mesh.stamp()).toBeGreaterThan((before + 30_000) * 4096 - 1)
   })
@@ -48,16 +48,16 @@ describe('a mesh clock', () => {
   it('takes over that of a mesh that serves if it has made no stamp, even a lower one, and only once', () => {
     const { mesh } = clocks()
     const before = mesh.now()
-    expect(mesh.hear(before - 3_600_000, true)).toBe(true)
+    expect(mesh.observe(before - 3_600_000, true)).toBe(true)
     expect(mesh.now()).toBeCloseTo(before - 3_600_000, 3)
-    expect(mesh.hear(before - 7_200_000, true)).toBe(true)
+    expect(mesh.observe(before - 7_200_000, true)).toBe(true)
     expect(mesh.now()).toBeCloseTo(before - 3_600_000, 3)
   })
 
   it('follows the latest clock, however far, among members that start together', () => {
     const { mesh } = clocks()
     const before = mesh.now()
-    for (const aheadMs of [3_600_000, -3_600_000, 7_200_000]) expect(mesh.hear(before + aheadMs)).toBe(true)
+    for (const aheadMs of [3_600_000, -3_600_000, 7_200_000]) expect(mesh.observe(before + aheadMs)).toBe(true)
     expect(mesh.now()).toBeCloseTo(before + 7_200_000, 3)
   })
 
@@ -74,15 +74,15 @@ describe('a mesh clock', () => {
     const { clock, mesh } = clocks()
     mesh.stamp()
     const before = mesh.now()
-    expect(mesh.hear(before + 2 * CLOCK_LEAD_MS_MAX)).toBe(false)
+    expect(mesh.observe(before + 2 * CLOCK_LEAD_MS_MAX)).toBe(false)
     expect(mesh.now()).toBe(before)
-    expect(mesh.hear(before + 40_000)).toBe(true)
-    expect(mesh.hear(before + 59_000)).toBe(true)
+    expect(mesh.observe(before + 40_000)).toBe(true)
+    expect(mesh.observe(before + 59_000)).toBe(true)
     expect(mesh.now()).toBeCloseTo(before + 59_000, 0)
-    expect(mesh.hear(before + 62_000)).toBe(false)
+    expect(mesh.observe(before + 62_000)).toBe(false)
     clock.pass(10_000)
     expect(mesh.now()).toBeCloseTo(before + 69_000, 0)
-    expect(mesh.hear(before + 10_000 + 63_000)).toBe(false)
+    expect(mesh.observe(before + 10_000 + 63_000)).toBe(false)
   })
 
   it('takes over a valid clock, however far ahead', () => {
@@ -102,7 +102,7 @@ describe('a mesh clock', () => {
       clock.pass(600_000)
       clock.wallMs = 0
       const peerMs = start + (s + 600) * 1_000 * 1.0001
-      expect(mesh.hear(peerMs)).toBe(true)
+      expect(mesh.observe(peerMs)).toBe(true)
       expect(mesh.now() - peerMs).toBeLessThan(1)
     }
   })
@@ -118,8 +118,8 @@ describe('a mesh clock', () => {
     let refusedMs = 0
     for (let ms = 0; ms < 200_000; ms += 20) {
       for (const { clock } of members) clock.pass(20)
-      members[(ms / 20) % 3]?.mesh.hear(wild + ms * speed)
-      for (const from of members) for (const to of members) if (!to.mesh.hear(from.mesh.now())) refusedMs += 20
+      members[(ms / 20) % 3]?.mesh.observe(wild + ms * speed)
+      for (const from of members) for (const to of members) if (!to.mesh.observe(from.mesh.now())) refusedMs += 20
     }
     expect(refusedMs).toBeLessThan(100)
     const times = members.map(({ mesh }) => mesh.now() - wild - 200_000)
@@ -131,8 +131,8 @@ describe('a mesh clock', () => {
     'refuses %f even as the first received clock, because stamps must stay exact',
     heardMs => {
       const { mesh } = clocks()
-      if (heardMs < 2 ** 41 || heardMs > 2 ** 41) expect(mesh.hear(heardMs, true)).toBe(false)
-      else mesh.hear(heardMs, true)
+      if (heardMs < 2 ** 41 || heardMs > 2 ** 41) expect(mesh.observe(heardMs, true)).toBe(false)
+      else mesh.observe(heardMs, true)
       expect(() => mesh.stamp()).not.toThrow()
     }
   )
@@ -161,7 +161,7 @@ describe('a time of the mesh clock', () => {
   it('is as far away by the wall clock as by the mesh clock', () => {
     const clock = new ManualClock()
     const mesh = new MeshClock(clock)
-    mesh.hear(mesh.now() + 30_000)
+    mesh.observe(mesh.now() + 30_000)
     expect(mesh.wallOf(mesh.now() + 5_000)).toBeCloseTo(clock.wall() + 5_000)
     expect(mesh.wallOf(Number.POSITIVE_INFINITY)).toBe(Number.POSITIVE_INFINITY)
   })
@@ -185,7 +185,7 @@ it('the highest of ten unsteady clocks stays near the real time for three months
       backMs = Math.max(backMs, beforeMs - mesh.now())
     }
     const heardMs = latestMs()
-    for (const { mesh } of members) mesh.hear(heardMs)
+    for (const { mesh } of members) mesh.observe(heardMs)
   }
   expect(Math.abs(latestMs() - startMs - endMs)).toBeLessThan(16_000)
   expect(backMs).toBeCloseTo(0, 3)

@@ -142,7 +142,7 @@ export class Channels {
     if (isDelivering) return
     while (this.#waitingBytes > 0) {
       const hurries = this.#waitingBytes >= HURRY_BYTES && performance.now() - this.#turnStartMs < HURRY_MS_MAX
-      if (this.#turns.isOver && !hurries) {
+      if (this.#turns.shouldYield && !hurries) {
         await this.#turns.next()
         this.#turnStartMs = performance.now()
       }

@@ -23,7 +23,7 @@ beforeEach(() => {
 
 const listen = <E extends keyof CacheEventMap>(event: E, tell: (what: CacheEventMap[E]) => void) =>
   cacheEvents.listen(event, { wants: namespace => namespace === 'n', tell })
-const evict = (key: string): void => cacheEvents.tell('evict', 'n', { key, reason: 'size' })
+const evict = (key: string): void => cacheEvents.emit('evict', 'n', { key, reason: 'size' })
 
 describe('events of keys', () => {
   it('reach all their listeners after the turn, in order and outside any async context', () => {
@@ -90,7 +90,7 @@ describe('events of keys', () => {
 
   it('take no capacity if nobody listens to their cache', () => {
     listen('evict', ({ key }) => received.push(key))
-    for (let i = 0; i < PENDING_EVENTS_MAX; i++) cacheEvents.tell('evict', 'other', { key: `${i}`, reason: 'size' })
+    for (let i = 0; i < PENDING_EVENTS_MAX; i++) cacheEvents.emit('evict', 'other', { key: `${i}`, reason: 'size' })
     evict('a')
     clock.endTurn()
     expect(received).toEqual(['a'])

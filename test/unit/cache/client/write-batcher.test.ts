@@ -5,7 +5,7 @@ import { Signal } from '../../../../lib/base/signal.ts'
 import { type ChangeEnd, WriteBatcher, type WriteBatcherDeps } from '../../../../lib/cache/client/write-batcher.ts'
 import { WriteLimiter } from '../../../../lib/cache/client/write-limiter.ts'
 import { CallFailed } from '../../../../lib/cluster/rpc/client.ts'
-import type { MessageOf, SignedChange } from '../../../../lib/cluster/rpc/messages.ts'
+import type { ChangeWithId, MessageOf } from '../../../../lib/cluster/rpc/messages.ts'
 import { ManualClock } from '../../cluster/rpc/manual-clock.ts'
 
 interface Sent {
@@ -34,7 +34,7 @@ beforeEach(() => {
 /** Returns the results until now; a later one is added. */
 function send(key: string, { peer = 'a', valueBytes = 10, endMs = 6_000 } = {}): ChangeEnd[] {
   const results: ChangeEnd[] = []
-  const change = { change: { type: 'write', key, bytes: new Uint8Array(valueBytes) } } as unknown as SignedChange
+  const change = { change: { type: 'write', key, bytes: new Uint8Array(valueBytes) } } as unknown as ChangeWithId
   batcher.send(peer, change, { endMs, claim: undefined }, result => results.push(result))
   return results
 }

@@ -11,7 +11,7 @@ let stats: Stats
 let gates: OriginGates
 let definition: CacheDefinition
 let events: string[]
-let canAsk: boolean
+let isCoordinatorHealthy: boolean
 let freeCalls: number
 /** Questions for a permit that the coordinator has not answered yet. */
 let permitRequests: { readonly answer: (answer: PermitAnswer) => void; readonly silent: () => void }[]
@@ -29,10 +29,10 @@ beforeEach(() => {
   permitRequests = []
   declare()
   const permits = {
-    canAsk: () => canAsk,
+    isCoordinatorHealthy: () => canAsk,
     freeCalls: () => freeCalls,
     evenShare: () => 1,
-    ask: (_: CacheDefinition, answer: (answer: PermitAnswer) => void, silent: () => void) => {
+    request: (_: CacheDefinition, answer: (answer: PermitAnswer) => void, silent: () => void) => {
       permitRequests.push({ answer, silent })
     }
   }
@@ -45,13 +45,13 @@ interface Entered extends GatedCall {
 
 function call(name: string, urgency: 'user' | 'refresh' = 'user'): Entered {
   let end: (outcome: 'ok' | 'failed') => void = () => {}
-  const over = new Promise<'ok' | 'failed'>(resolve => {
+  const outcome = new Promise<'ok' | 'failed'>(resolve => {
     end = resolve
   })
   const gated = gates.call(definition, urgency, {
     begin: () => {
       events.push(name)
-      return { over, abort: () => events.push(`${name} aborted`) }
+      return { outcome, abort: () => events.push(`${name} aborted`) }
     },
     refuse: (why, retryAfterMs) => events.push(`${name} ${why} ${retryAfterMs}`)
   })

@@ -29,9 +29,9 @@ it('a permit whose end is never told goes to the next in line after twice loadTi
   const definition = cacheDefinition('c', { ttl: '1h', loadConcurrency: 1, loadTimeout: '1s' })
   const answers: PermitAnswer[] = []
   const onAnswer = (answer: PermitAnswer): void => void answers.push(answer)
-  permits.ask(definition, onAnswer, () => {})
+  permits.request(definition, onAnswer, () => {})
   await world.run(1_500)
-  permits.ask(definition, onAnswer, () => {})
+  permits.request(definition, onAnswer, () => {})
   await world.run(499)
   expect(answers).toHaveLength(1)
   await world.run(2)
@@ -43,6 +43,6 @@ it('a new version gets permits after thousands of earlier ones', () => {
   const answers: PermitAnswer[] = []
   const onAnswer = (answer: PermitAnswer): void => void answers.push(answer)
   for (let version = 0; version < 5_000; version++)
-    permits.ask(cacheDefinition('c', { ttl: '1h', version: `${version}` }), onAnswer, () => {})
+    permits.request(cacheDefinition('c', { ttl: '1h', version: `${version}` }), onAnswer, () => {})
   expect(answers.at(-1)).toEqual({ end: expect.any(Function) })
 })

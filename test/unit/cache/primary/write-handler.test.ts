@@ -2,7 +2,7 @@ import { beforeEach, describe, expect, it } from 'vitest'
 import { turn } from '../../../../lib/adapters/node-runtime.ts'
 import { Stats } from '../../../../lib/base/observe/stats.ts'
 import { WriteHandler } from '../../../../lib/cache/primary/write-handler.ts'
-import type { Change, SignedChange } from '../../../../lib/cluster/rpc/messages.ts'
+import type { Change, ChangeWithId } from '../../../../lib/cluster/rpc/messages.ts'
 import { DedupTable } from '../../../../lib/replication/dedup-table.ts'
 import { seededRandom } from '../../../../lib/sim/world.ts'
 import { Store } from '../../../../lib/store/store.ts'
@@ -39,7 +39,7 @@ beforeEach(() => {
       losses: fake({ unknownMs: () => 0 })
     }),
     primary: fake({
-      perform: change => {
+      apply: change => {
         performed.push(change)
         if (change.type === 'apply')
           return { type: 'applied', effect: 'written', stamp: 1, reply: new Uint8Array(30_000), refusal: '' }
@@ -63,13 +63,13 @@ beforeEach(() => {
   })
 })
 
-const add = (number: number, untilMs = meshClock.now() + 1_000): SignedChange => {
+const add = (number: number, untilMs = meshClock.now() + 1_000): ChangeWithId => {
   const id = { instanceId: 1, number, openFrom: 1, untilMs }
   return { id, change: { type: 'add', namespace: 'n', key: 'sk', by: 1, ttlMs: 1, backups: 0, backupAcks: 0 } }
 }
 
 /** The answers until now; later ones are added at the end of their turn. */
-function ask(...changes: SignedChange[]): { readonly now: unknown[] } {
+function ask(...changes: ChangeWithId[]): { readonly now: unknown[] } {
   const messages = server.ask({ type: 'change', changes })
   return {
     get now() {
@@ -125,7 +125,7 @@ describe('a write of another member', () => {
 
   it('shares no message with others if their answers are large', () => {
     const terms = { ttlMs: 1, keep: undefined, backups: 0, backupAcks: 0, bytesMax: 1 }
-    const changes = Array.from({ length: 5 }, (_, i): SignedChange => {
+    const changes = Array.from({ length: 5 }, (_, i): ChangeWithId => {
       const { id } = add(i + 1)
       return {
         id,
@@ -160,7 +160,7 @@ describe('a write of another member', () => {
     isCertain = false
     const replies = ask(add(2, meshClock.now() + 500))
     expect(replies.now).toEqual([])
-    meshClock.hear(meshClock.now() + 1_000)
+    meshClock.observe(meshClock.now() + 1_000)
     isCertain = true
     server.release()
     expect(replies.now).toEqual([{ type: 'writeExpired' }])

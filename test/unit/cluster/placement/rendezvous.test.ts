@@ -1,20 +1,20 @@
 import { describe, expect, it } from 'vitest'
-import { throwDie, weigh } from '../../../../lib/cluster/placement/rendezvous.ts'
+import { drawOf, weigh } from '../../../../lib/cluster/placement/rendezvous.ts'
 
 describe('throwDie', () => {
   it('is an unsigned integer that never changes, because members of different releases must agree', () => {
-    expect([throwDie(0, 0, 0), throwDie(1, 2, 3), throwDie(0xffffffff, 0xffffffff, 16_383)]).toEqual([
+    expect([drawOf(0, 0, 0), drawOf(1, 2, 3), drawOf(0xffffffff, 0xffffffff, 16_383)]).toEqual([
       3_144_930_883, 186_559_445, 519_636_469
     ])
   })
 
   it('treats signed and unsigned halves of a hash alike', () => {
-    expect(throwDie(0xdeadbeef, 0xcafebabe, 7)).toBe(throwDie(0xdeadbeef | 0, 0xcafebabe | 0, 7))
+    expect(drawOf(0xdeadbeef, 0xcafebabe, 7)).toBe(drawOf(0xdeadbeef | 0, 0xcafebabe | 0, 7))
   })
 
   it('depends on every bit of the hash', () => {
-    const dice = new Set([throwDie(0, 0, 5)])
-    for (let bit = 0; bit < 32; bit++) dice.add(throwDie(1 << bit, 0, 5)).add(throwDie(0, 1 << bit, 5))
+    const dice = new Set([drawOf(0, 0, 5)])
+    for (let bit = 0; bit < 32; bit++) dice.add(drawOf(1 << bit, 0, 5)).add(drawOf(0, 1 << bit, 5))
     expect(dice.size).toBe(65)
   })
 })

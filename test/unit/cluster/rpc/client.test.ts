@@ -15,7 +15,7 @@ function setup(heardAtMs = () => Number.NEGATIVE_INFINITY) {
   const outbox = new Outbox({ transport, clock, stats, meshClock: { now: () => 1 } })
   const client = new RpcClient({ tracing: noTracing, clock, outbox, stats, heardAtMs })
   outbox.open('peer', { type: 'waiting' })
-  const ask = (terms: RpcOptions = { timeoutMs: 100 }) => client.ask('peer', READ, terms)
+  const ask = (terms: RpcOptions = { timeoutMs: 100 }) => client.request('peer', READ, terms)
   return { clock, transport, stats, outbox, client, ask }
 }
 
@@ -184,21 +184,21 @@ describe('a call', () => {
     const { client, stats, ask } = setup()
     for (let i = 0; i < 16_384; i++) void ask()
     stats.requestsOverloadedTotal = 0
-    for (let i = 0; i < 129; i++) void client.ask('peer', { ...READ, namespace: 'other' }, { timeoutMs: 100 })
+    for (let i = 0; i < 129; i++) void client.request('peer', { ...READ, namespace: 'other' }, { timeoutMs: 100 })
     expect(stats.requestsOverloadedTotal).toBe(1)
   })
 
   it('finds capacity beside the most reads if it is no read, up to a limit', () => {
     const { client, stats } = setup()
-    for (let i = 0; i < 16_384; i++) void client.ask('peer', { ...READ, namespace: `${i}` }, { timeoutMs: 100 })
+    for (let i = 0; i < 16_384; i++) void client.request('peer', { ...READ, namespace: `${i}` }, { timeoutMs: 100 })
     stats.requestsOverloadedTotal = 0
-    for (let i = 0; i < 1_025; i++) void client.ask('peer', { type: 'change', changes: [] }, { timeoutMs: 100 })
+    for (let i = 0; i < 1_025; i++) void client.request('peer', { type: 'change', changes: [] }, { timeoutMs: 100 })
     expect(stats.requestsOverloadedTotal).toBe(1)
   })
 
   it('fails at once if the peer has no link', async () => {
     const { client } = setup()
-    expect(await end(client.ask('nobody', READ, { timeoutMs: 100 }))).toBe('overloaded')
+    expect(await end(client.request('nobody', READ, { timeoutMs: 100 }))).toBe('overloaded')
   })
 
   it('knows whether its request was sent', () => {
@@ -235,7 +235,7 @@ describe('a call', () => {
       near: [],
       bytes: new Uint8Array(0)
     } as const
-    const call = client.ask(
+    const call = client.request(
       'peer',
       { type: 'readMany', keepsCopy: false, needsBytes: true, namespace: 'n', keys: ['sa', 'sb'] },
       terms
@@ -285,7 +285,7 @@ describe('a call that is answered at once by a healthy peer', () => {
     expect(told).toEqual(['call slow 25', 'call slow 50', 'call slow 75', 'call silent 100'])
     expect(ends).toEqual(['timeout 2000'])
     expect(client.isSilent('peer')).toBe(true)
-    client.heard('peer', clock.monotonic())
+    client.answerReceived('peer', clock.monotonic())
     expect(client.isSilent('peer')).toBe(false)
   })
 
@@ -295,7 +295,7 @@ describe('a call that is answered at once by a healthy peer', () => {
     const loading = ask('loading')
     clock.endTurn()
     clock.pass(10)
-    client.heard('peer', clock.monotonic())
+    client.answerReceived('peer', clock.monotonic())
     client.reply('peer', answered.id, { type: 'absent' })
     client.reply('peer', loading.id, { type: 'waiting' })
     clock.pass(20_000)
@@ -315,12 +315,12 @@ describe('a call that is answered at once by a healthy peer', () => {
 
   it('has two seconds in the first five after the first link of this process, and not after each new link', () => {
     const { clock, client } = watched()
-    client.heard('peer', clock.monotonic())
+    client.answerReceived('peer', clock.monotonic())
     clock.pass(4_999)
     expect(client.answersWithinMs('peer')).toBe(2_000)
     clock.pass(1)
     client.linkDown('peer')
-    client.heard('peer', clock.monotonic())
+    client.answerReceived('peer', clock.monotonic())
     expect(client.answersWithinMs('peer')).toBe(150)
   })
 
@@ -339,7 +339,7 @@ describe('a call that is answered at once by a healthy peer', () => {
     const { clock, client, told, ask } = watched()
     const loading = ask('loading')
     clock.endTurn()
-    client.heard('peer', clock.monotonic())
+    client.answerReceived('peer', clock.monotonic())
     client.reply('peer', loading.id, { type: 'waiting' })
     ask('other')
     clock.endTurn()

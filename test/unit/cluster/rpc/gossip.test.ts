@@ -34,7 +34,7 @@ describe('gossip of one kind', () => {
   it('travels under the names of its mesh and its kind, until the subscription ends', () => {
     const heard: number[] = []
     const stop = gossip.listen(told => heard.push(told))
-    gossip.tell(7)
+    gossip.publish(7)
     expect(published.map(({ topic }) => topic)).toEqual(['cachemesh/shop/numbers'])
     listener?.(published[0]?.message as Uint8Array)
     expect(heard).toEqual([7])
@@ -52,7 +52,7 @@ describe('gossip of one kind', () => {
 
   it('is malformed with an extra byte', () => {
     gossip.listen(() => {})
-    gossip.tell(7)
+    gossip.publish(7)
     listener?.(Uint8Array.of(...(published[0]?.message ?? []), 0))
     expect(stats.linksRefusedTotal).toBe(1)
   })
@@ -61,7 +61,7 @@ describe('gossip of one kind', () => {
     gossip.listen(() => {
       throw new Error('a bug in a listener')
     })
-    gossip.tell(7)
+    gossip.publish(7)
     expect(() => listener?.(published[0]?.message as Uint8Array)).toThrow('a bug in a listener')
     expect([stats.linksRefusedTotal, lines]).toEqual([0, []])
   })

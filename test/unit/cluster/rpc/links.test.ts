@@ -50,7 +50,7 @@ function setup(region = '') {
     said.push(`request of ${peer}`)
     return undefined
   })
-  const heardAtMs = (peer: string): number => links.heardAtMs(peer)
+  const heardAtMs = (peer: string): number => links.lastReceivedAtMs(peer)
   const client = new RpcClient({ tracing: noTracing, clock, outbox, stats, heardAtMs })
   const links = new Links({
     transport,

@@ -70,7 +70,7 @@ it('reads of old records share one look at the losses, until a new table comes o
   const isSuspect = (id: string): boolean => suspects.has(id)
   const deps = { self: 'us', hasDeparted, isSuspect, hasExited: no, countMembers: () => 3, nowMs: () => nowMs }
   const losses = new RecentLosses({ ...deps, minMembers: 1, deathDelayMs: () => 0, sinceStallMs: () => 0 })
-  losses.woke(false)
+  losses.stallEnded(false)
   expect(losses.mayBeReplaced(WANTED)).toBe(false)
   suspects.add('b')
   losses.tableChanged(held('us', 'a', 'b'), held('us', 'b'))
@@ -87,7 +87,7 @@ it('a newcomer takes over the losses that it is told, until a holder is back', (
   const witness = lossesOf(new Set(['a', 'b']), new Set())
   witness.tableChanged(held('a', 'b', 'us', 'old'), held('us', 'old'))
   const newcomer = lossesOf(new Set(), new Set())
-  newcomer.heard(witness.lostIn([0]), held('us', 'new'))
+  newcomer.addReportedLosses(witness.lostIn([0]), held('us', 'new'))
   expect([1, 2].map(backups => newcomer.unknownMs({ ...WANTED, backups }))).toEqual([60_000, 0])
   newcomer.tableChanged(held('us', 'new'), held('b', 'us', 'new'))
   expect(newcomer.unknownMs(WANTED)).toBe(0)
@@ -95,6 +95,9 @@ it('a newcomer takes over the losses that it is told, until a holder is back', (
 
 it('a loss that is told with a time ahead lasts a minute', () => {
   const newcomer = lossesOf(new Set(), new Set())
-  newcomer.heard([{ partition: 0, backups: 1, holders: ['a', 'b'], atMs: Number.POSITIVE_INFINITY }], held('us'))
+  newcomer.addReportedLosses(
+    [{ partition: 0, backups: 1, holders: ['a', 'b'], atMs: Number.POSITIVE_INFINITY }],
+    held('us')
+  )
   expect(newcomer.unknownMs(WANTED)).toBe(60_000)
 })

@@ -41,7 +41,7 @@ interface MemberReply {
 }
 
 /** The result is null if the member has departed. */
-export async function askMember<Target extends PeerId | undefined | null>(
+export async function requestWithRetry<Target extends PeerId | undefined | null>(
   deps: AskDeps,
   { cache, target, timeoutMs, requestTo }: RequestTerms<Target>
 ): Promise<MemberReply | Extract<Target, null>> {
@@ -102,7 +102,7 @@ async function sendOnce(
   request: Request,
   timeoutMs: number
 ): Promise<Reply | CallFailed> {
-  if (member !== topology.self) return client.ask(member, request, { timeoutMs })
+  if (member !== topology.self) return client.request(member, request, { timeoutMs })
   const own = new Promise<Reply>(resolve => {
     server.serveSelf(request, reply => {
       if (reply.type !== 'waiting') resolve(reply)

@@ -1,6 +1,6 @@
 import { LRUCache } from 'lru-cache'
 import { expect, it, vi } from 'vitest'
-import { LoadBackoffs } from '../../../../lib/cache/loading/back-off.ts'
+import { LoadBackoffs } from '../../../../lib/cache/loading/backoff.ts'
 import { ManualClock } from '../../cluster/rpc/manual-clock.ts'
 
 it.each([
