@@ -3,7 +3,7 @@
  * of the simulator. The key is loaded at most twice, and all other callers get the value in time.
  */
 import { describe, expect, it } from 'vitest'
-import { keyOf, times } from '../../support/scenario.ts'
+import { keyOf, products, times, withProducts } from '../../support/scenario.ts'
 import { CALLER_MS_MAX, type Kind, Storm } from '../../support/storm.ts'
 
 const ORIGIN_MS = 40
@@ -94,4 +94,16 @@ it('a caller that crashes gets no lease again, even if it has asked for the key 
   t.crash(CALLER)
   await t.run(CALLER_MS_MAX + 1_000)
   expect(storm.unserved([2])).toEqual([])
+})
+
+it('a waiter gets the value that was set during the load, and loads nothing, if the lease holder crashes', async () => {
+  const t = await withProducts(3, 1)
+  const key = keyOf(t, 0)
+  void products(t, 1).getOrSet(key, () => new Promise(() => {}))
+  await t.run('10ms')
+  const waiting = products(t, 2).getOrSet(key, () => 'loaded')
+  await t.run('10ms')
+  await t.until(products(t, 0).set(key, 'set'))
+  t.crash(1)
+  expect(await t.until(waiting)).toBe('set')
 })

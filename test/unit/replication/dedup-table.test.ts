@@ -104,3 +104,14 @@ it('gives all writes of a record, or the latest ones that fit into a frame with 
     expect(beside(bytes).at(-1)?.id.number).toBe(WRITES_MAX)
   }
 })
+
+it('frees the budget of a large reply when its write is forgotten', () => {
+  const log = new DedupTable()
+  const reply = { type: 'applied', effect: 'written', stamp: 1, reply: new Uint8Array(MB), refusal: '' } as const
+  const idOf = (number: number) => ({ instanceId: 1, number, openFrom: 1, untilMs: 1_000 })
+  for (let number = 1; number <= 100; number++) {
+    log.remember(idOf(number), reply, 0, { partition: 0, namespace: 'n', key: 'k', position: number })
+    if (number > 1) log.forget(idOf(number), reply)
+  }
+  expect(log.replyTo(idOf(1), 0) === reply, 'the open write still has the bytes of its reply').toBe(true)
+})

@@ -1,8 +1,9 @@
-import { expect, test } from 'vitest'
+import { expect, test, vi } from 'vitest'
 import { Stats } from '../../../lib/base/observe/stats.ts'
 import { CallFailed, type RpcClient } from '../../../lib/cluster/rpc/client.ts'
 import { LogFetcher, type LogFetcherDeps } from '../../../lib/replication/log-fetcher.ts'
 import { RateLimiter } from '../../../lib/replication/rate-limiter.ts'
+import { NOTHING_PURGED } from '../../../lib/replication/state/entries.ts'
 import type { Partition } from '../../../lib/replication/state/partition.ts'
 import type { ReplicaProgress } from '../../../lib/replication/state/progress-tracker.ts'
 import { fake } from '../../support/fake-context.ts'
@@ -54,4 +55,35 @@ test('a busy member refuses a few fetches, and gets them again', () => {
   clock.pass(20)
   clock.endTurn()
   expect([requests, logFetcher.pending]).toEqual([16, MANY])
+})
+
+test('a page that arrives after its fetch was restarted is ignored', () => {
+  const clock = new ManualClock()
+  const inFlight: Parameters<RpcClient['transfer']>[2][] = []
+  const logFetcher = new LogFetcher(
+    fake<LogFetcherDeps>({
+      clock,
+      client: fake<RpcClient>({ transfer: (_peer, _request, onEnd) => void inFlight.push(onEnd) }),
+      stats: new Stats(),
+      pace: new RateLimiter(clock, 1e9),
+      hasCallers: () => true
+    })
+  )
+  const fetched = vi.fn()
+  const progress = fake<ReplicaProgress>({ phase: 'copying' })
+  const partition = fake<Partition>({
+    number: 0,
+    promised: { stamp: 1, member: 'self' },
+    progressTracker: fake({ find: () => progress }),
+    otherLogs: fake({ fetched })
+  })
+  logFetcher.fetch(partition, 'peer', LACK)
+  logFetcher.fetch(partition, 'peer', LACK)
+
+  const page = { entries: [], isComplete: true, purged: NOTHING_PURGED, digests: undefined, writers: [] }
+  const [outdated, current] = inFlight
+  outdated?.({ type: 'fetched', ...page })
+  expect(fetched).not.toHaveBeenCalled()
+  current?.({ type: 'fetched', ...page })
+  expect(fetched).toHaveBeenCalledOnce()
 })

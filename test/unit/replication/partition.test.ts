@@ -37,6 +37,31 @@ function primary(log: ModelLog): Partition {
   return partition
 }
 
+test('a follower refuses a part of an older epoch, and applies none of it', () => {
+  const log = emptyLog()
+  const deposed = primary(log)
+  deposed.changed(log.put(log.recordOf('k', ['w']), []))
+  const part = deposed.progressTracker.partFor('b', 9) as Part
+  expect(partitionAt('b', emptyLog()).followed(part)).toBe('held')
+
+  const fencedLog = emptyLog()
+  const fenced = partitionAt('b', fencedLog)
+  fenced.promise({ stamp: EPOCH.stamp + 1, member: 'c' })
+  expect(fenced.followed(part)).toBe('refused')
+  expect(fencedLog.records.size).toBe(0)
+})
+
+test('a primary resigns when a follower refuses a part of its current epoch', () => {
+  const log = emptyLog()
+  const partition = primary(log)
+  partition.changed(log.put(log.recordOf('k', ['w']), []))
+  const part = partition.progressTracker.partFor('b', 9) as Part
+  partition.progressTracker.received('b', { ...part, epoch: { ...EPOCH, stamp: EPOCH.stamp - 1 } }, 'refused')
+  expect(partition.role).not.toBe('follower')
+  partition.progressTracker.received('b', part, 'refused')
+  expect(partition.role).toBe('follower')
+})
+
 test('a backup is complete, even if the last records expire before they are sent', () => {
   const log = emptyLog()
   const partition = primary(log)

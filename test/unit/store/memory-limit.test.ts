@@ -65,6 +65,15 @@ describe('a record from the primary', () => {
   })
 })
 
+it('a value that has expired when its room is needed counts as no eviction', () => {
+  const { store, stats, evicted } = storeFor(2)
+  for (const i of [0, 1]) store.put(record(keyOf(i), { expiresAtMs: 10 }))
+  // `follow` advances the time of the store, and makes room before the next sweep.
+  follow(store, record(keyOf(2)), 20)
+  expect(store.record('n', keyOf(0))).toBeUndefined()
+  expect([stats.evictionsTotal, evicted]).toEqual([0, []])
+})
+
 describe('room in a store with copies', () => {
   const fill = ({ store }: Setup, own: number, copiesOf: Record<number, number>): void => {
     for (let i = 0; i < own; i++) store.put(record(keyOf(i)))

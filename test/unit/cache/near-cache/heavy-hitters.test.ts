@@ -5,6 +5,7 @@ import {
   HOT_PER_SECOND,
   WINDOW_MS
 } from '../../../../lib/cache/near-cache/hot-key-tracker.ts'
+import { PARTITIONS } from '../../../../lib/cluster/placement/hash.ts'
 
 let reported: string[]
 let heavyHitters: HeavyHitters
@@ -20,7 +21,7 @@ function read(key: string, times: number, { partition = partitionOf(key), bytes 
 }
 
 const partitionOf = (key: string): number =>
-  [...key].reduce((sum, letter) => sum * 31 + letter.charCodeAt(0), 7) % 4_096
+  [...key].reduce((sum, letter) => sum * 31 + letter.charCodeAt(0), 7) % PARTITIONS
 const turn = (): void => heavyHitters.endWindow(WINDOW_MS)
 const rates = (): [string, number][] => heavyHitters.top().map(({ key, perSecond }) => [key, Math.round(perSecond)])
 
@@ -33,7 +34,7 @@ function windows(count: number, reads: Record<string, number>): void {
 }
 
 describe('a key', () => {
-  it('becomes hot in the window in which it is read often enough, and is reported once', { tags: ['long'] }, () => {
+  it('becomes hot in the window in which it is read often enough, and is reported once', () => {
     read('k', (HOT_PER_SECOND * WINDOW_MS) / 1_000)
     expect(heavyHitters.hot).toBe(0)
     read('k', 20)

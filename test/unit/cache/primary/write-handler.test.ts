@@ -1,6 +1,7 @@
 import { beforeEach, describe, expect, it } from 'vitest'
 import { turn } from '../../../../lib/adapters/node-runtime.ts'
 import { Stats } from '../../../../lib/base/observe/stats.ts'
+import type { ChangeRules } from '../../../../lib/cache/primary/change-applier.ts'
 import { WriteHandler } from '../../../../lib/cache/primary/write-handler.ts'
 import type { Change, ChangeWithId } from '../../../../lib/cluster/rpc/messages.ts'
 import { DedupTable } from '../../../../lib/replication/dedup-table.ts'
@@ -15,6 +16,7 @@ let isCertain: boolean
 /** Ends the wait for the records of other members. Undefined if none is missing. */
 let endWait: ((isReady: boolean) => void) | undefined
 let performed: Change[]
+let changeRules: ChangeRules[]
 let meshClock: MeshClock
 let stats: Stats
 let server: FakeServer
@@ -24,6 +26,7 @@ beforeEach(() => {
   isCertain = true
   endWait = undefined
   performed = []
+  changeRules = []
   stats = new Stats()
   const clock = new ManualClock()
   meshClock = new MeshClock(clock)
@@ -59,7 +62,7 @@ beforeEach(() => {
       isCaughtUp: () => true
     }),
     outbox: fake({ heldAnswerBytes: 0 }),
-    changeRules: []
+    changeRules
   })
 })
 
@@ -88,6 +91,13 @@ describe('a write of another member', () => {
     expect(ask(add(2)).now).toEqual([{ type: 'notPrimary' }])
     expect(performed).toHaveLength(1)
     expect(stats.writesDeduplicatedTotal).toBe(1)
+  })
+
+  it('is refused when it is repeated if a feature cannot complete it, as with a full write-behind queue', () => {
+    ask(add(1))
+    changeRules.push({ repeated: () => ({ type: 'overloaded' }) })
+    expect(ask(add(1)).now).toEqual([{ type: 'overloaded' }])
+    expect(performed).toHaveLength(1)
   })
 
   it('gets the same reply only when no other member can have replaced it', async () => {
