@@ -1,7 +1,7 @@
 /** The entry point of the data thread (`thread: true`). It runs an ordinary member, which stores the process's keys. */
 // The transport is loaded eagerly, in parallel with the join of the application's member.
 import './adapters/libp2p/transport.ts'
-import { answer, tell, tellEvery } from './adapters/data-thread.ts'
+import { answer, post, postEvery } from './adapters/data-thread.ts'
 import { noLog } from './base/ports/runtime.ts'
 import { madeAgain, makeMember, startMember } from './create.ts'
 import { MailboxWriter } from './features/thread/mailbox.ts'
@@ -22,12 +22,12 @@ answer({
     const ofApplication = { name: 'application', find }
     const log = { ...noLog, warn: forwardLog('warn'), error: forwardLog('error') }
     member = await makeMember({ ...settings, sources: [ofApplication, ...remade], regions: ofRegions, log })
-    new MailboxWriter(member.modules, mailbox, () => tell({ hasMail: true } satisfies ThreadMessage))
+    new MailboxWriter(member.modules, mailbox, () => post({ hasMail: true } satisfies ThreadMessage))
     return member.id
   },
   join: async () => {
     await startMember(member)
-    tellEvery(HEALTH_EVERY_MS, report)
+    postEvery(HEALTH_EVERY_MS, report)
     return member.health()
   },
   ready: options => member.ready(options),
@@ -44,5 +44,5 @@ function forwardLog(
   level: 'warn' | 'error'
 ): (fields: { code?: string; err?: NodeJS.ErrnoException }, message: string) => void {
   return ({ err, code = err?.code ?? 'CACHEMESH_WARNING' }, message) =>
-    tell({ line: { level, fields: { code, err: err?.stack }, message } } satisfies ThreadMessage)
+    post({ line: { level, fields: { code, err: err?.stack }, message } } satisfies ThreadMessage)
 }

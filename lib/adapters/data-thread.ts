@@ -39,7 +39,7 @@ export function startThread<A extends Answers, Message>(onMessage: (message: Mes
   // A signal, because `Promise.race` with `ended` would keep every reply in memory until the thread exits.
   const end = new AbortController()
   void ended.then(reason => end.abort(reason))
-  const ask = (name: string, options: unknown): Promise<unknown> => {
+  const request = (name: string, options: unknown): Promise<unknown> => {
     const { port1, port2 } = new MessageChannel()
     const answered = new Promise((resolve, reject) => {
       port1.once('message', (given: Answer) => {
@@ -52,8 +52,8 @@ export function startThread<A extends Answers, Message>(onMessage: (message: Mes
     worker.postMessage({ name, options, port: port2 } satisfies Question, [port2])
     return answered
   }
-  const askUnlessEnded: typeof ask = (name, options) => unlessAborted(end.signal, () => ask(name, options))
-  return { ask: askUnlessEnded as Thread<A>['ask'], ended, stop: () => worker.terminate() }
+  const requestUnlessEnded: typeof request = (name, options) => unlessAborted(end.signal, () => request(name, options))
+  return { request: requestUnlessEnded as Thread<A>['request'], ended, stop: () => worker.terminate() }
 }
 
 /** Called in the thread: serves the requests of the application. */
@@ -72,12 +72,12 @@ export function answer(answers: Answers): void {
 }
 
 /** Called in the thread: sends the application a notification. */
-export function tell(message: object): void {
+export function post(message: object): void {
   parentPort?.postMessage(message)
 }
 
-export function tellEvery(ms: number, message: () => object): void {
-  setInterval(() => tell(message()), ms)
+export function postEvery(ms: number, message: () => object): void {
+  setInterval(() => post(message()), ms)
 }
 
 function startWorker(): Worker {

@@ -34,13 +34,13 @@ export class CacheListeners {
     if (!isKeyEvent(event)) return this.#warmUps.on('warm', listener as (event: CacheEvents['warm']) => void)
     const { cacheEvents, definition, throttledLog } = this.#deps
     // Another member may have sent a malformed key. The error that decoding throws is logged.
-    const tell = guarded(
+    const notify = guarded(
       throttledLog,
       `the event '${event}' of cache '${this.#name}'`,
       (encoded: CacheEventMap[typeof event]) => listener(withDecodedKey(encoded) as CacheEvents<Key>[E])
     )
     const wants = (namespace: string): boolean => namespace === definition().namespace || namespace === ALL_CACHES
-    return cacheEvents.listen(event, { wants, tell })
+    return cacheEvents.listen(event, { wants, notify })
   }
 
   reportWarmUp(progress: WarmResult & { readonly done: boolean }): void {

@@ -73,7 +73,11 @@ export function buildContext(ports: Ports, settings: MeshSettings) {
   const protocol = new MembershipProtocol({ self: record, random, stats, minMembers, nowMs: clock.monotonic() })
 
   const outbox = new Outbox({ ...runtime, transport })
-  const client: RpcClient = new RpcClient({ ...runtime, outbox, heardAtMs: peer => links.lastReceivedAtMs(peer) })
+  const client: RpcClient = new RpcClient({
+    ...runtime,
+    outbox,
+    lastReceivedAtMs: peer => links.lastReceivedAtMs(peer)
+  })
   const server = new RpcServer({ ...runtime, outbox })
   const hello = (): MessageOf<'hello'> => helloOf(runtime, protocol)
   const otherRegions = [...settings.regions.keys()]

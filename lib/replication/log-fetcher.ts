@@ -111,7 +111,7 @@ export class LogFetcher {
     const { client, topology, sentTombstones, clock } = this.#deps
     const retry = (): void => {
       for (const partition of partitions)
-        if (partition.promised.stamp === stamp && partition.progressTracker.phaseOf(peer) === 'asked')
+        if (partition.promised.stamp === stamp && partition.progressTracker.phaseOf(peer) === 'requested')
           this.requestState(partition, peer)
     }
     const held = this.#held.get(peer)

@@ -149,7 +149,7 @@ export class Replicator {
       log: this.#log,
       replicasOf: (partition, backups) => topology.replicasOf(partition, backups),
       nextReplicasOf: partition => risersIn(topology.nextTable(), topology.table(), partition),
-      ask: (partition, peer) => this.#logFetcher.requestState(partition, peer),
+      requestState: (partition, peer) => this.#logFetcher.requestState(partition, peer),
       fetch: (partition, peer, gap) => this.#logFetcher.fetch(partition, peer, gap),
       follow: (partition, peer, isUrgent) =>
         this.#streams.to(peer)?.markPending(partition, isUrgent || this.#acks.needs(partition, peer)),

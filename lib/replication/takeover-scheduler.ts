@@ -121,7 +121,7 @@ export class TakeoverScheduler {
   #awaitsPreviousPrimary({ number, role, progressTracker, logRecovery }: Partition): boolean {
     const { topology } = this.#deps
     const previous = logRecovery.previousPrimary
-    const isSilent = role === 'taking' && progressTracker.find(previous)?.phase === 'asked'
+    const isSilent = role === 'taking' && progressTracker.find(previous)?.phase === 'requested'
     return isSilent && !topology.isSuspect(previous) && topology.movingMs(number) > 0
   }
 

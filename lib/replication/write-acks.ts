@@ -154,9 +154,9 @@ export class WriteAcks {
     if (partition.role !== 'primary') return this.#end(wait, 'moved')
     // On the smaller side of a split, acknowledgements from new backups do not make a write safe. The larger side may
     // have begun another epoch, which this member learns only once it has collected their logs.
-    const hearsEnough = this.#deps.topology.hasMinMembers()
-    wait.wasCutOff ||= !hearsEnough
-    if (!hearsEnough || (wait.wasCutOff && !partition.isComplete)) return
+    const hasMinMembers = this.#deps.topology.hasMinMembers()
+    wait.wasCutOff ||= !hasMinMembers
+    if (!hasMinMembers || (wait.wasCutOff && !partition.isComplete)) return
     const replicas = this.#deps.topology.replicasOf(partition.number, write.backups)
     const verdict = this.#verdictOf(wait, replicas)
     if (verdict !== undefined) this.#end(wait, verdict)

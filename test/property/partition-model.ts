@@ -249,7 +249,7 @@ class Member {
       log: this.log,
       replicasOf: () => world.rankOf(this.view).slice(0, RANKS),
       nextReplicasOf: () => world.risersFor(this),
-      ask: ({ promised }, peer) => world.send(this, peer, { type: 'ask', epoch: promised }),
+      requestState: ({ promised }, peer) => world.send(this, peer, { type: 'ask', epoch: promised }),
       fetch: ({ promised }, peer, gap) => world.send(this, peer, { type: 'fetch', epoch: promised, gap, from: 0 }),
       follow: (_, peer) => {
         this.toFollow.add(peer)

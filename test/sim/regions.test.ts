@@ -34,10 +34,10 @@ describe('random histories of regions find', { tags: ['long'] }, () => {
   })
 
   it('a new primary that takes unsent changes for told', async () => {
-    const { heard } = RegionFollower.prototype
-    plant(RegionFollower.prototype, 'heard', function (this: RegionFollower, peer, notice) {
+    const { handleProgress } = RegionFollower.prototype
+    plant(RegionFollower.prototype, 'handleProgress', function (this: RegionFollower, peer, notice) {
       const positions = notice.positions.map(told => ({ ...told, position: told.position + 1_000 }))
-      heard.call(this, peer, { ...notice, positions })
+      handleProgress.call(this, peer, { ...notice, positions })
     })
     await expectFound(/regions converge|merged carts keep all items/)
   })
@@ -77,7 +77,7 @@ describe('random histories of regions find', { tags: ['long'] }, () => {
   })
 
   it('a waitForBackups that waits for nothing', async () => {
-    plant(RegionFollower.prototype, 'hasHeard', () => true)
+    plant(RegionFollower.prototype, 'hasReceived', () => true)
     await expectFound(/waitForBackups waits for all regions/)
   })
 

@@ -67,7 +67,7 @@ export class CacheReader {
     readOptions?: ReadOptions
   ): Promise<unknown> {
     if (this.#deps.tracing.get.hasSubscribers)
-      return this.#ask(
+      return this.#request(
         readRequestOf(definition, key, readOptions ?? readOptionsOf(definition, options)),
         options,
         decodeAnswer
@@ -77,7 +77,7 @@ export class CacheReader {
     const here = this.#inProcess(definition, encodedKey, options?.from)
     if (here === undefined) {
       const request = readRequestOf(definition, key, readOptions ?? readOptionsOf(definition, options), encodedKey)
-      return this.#ask(request, options, decodeAnswer)
+      return this.#request(request, options, decodeAnswer)
     }
     try {
       return Promise.resolve(decodeAnswer(definition, key, here))
@@ -89,7 +89,7 @@ export class CacheReader {
   }
 
   entry(definition: CacheDefinition, key: Key, options: GetOptions | undefined): Promise<Entry<unknown> | undefined> {
-    return this.#ask(readRequestOf(definition, key, readOptionsOf(definition, options)), options, this.entryOf)
+    return this.#request(readRequestOf(definition, key, readOptionsOf(definition, options)), options, this.entryOf)
   }
 
   /** The value, if it is in this process. */
@@ -160,7 +160,7 @@ export class CacheReader {
     }
   }
 
-  async #ask<T>(request: ReadRequest, options: GetOptions | undefined, decode: Decode<T>): Promise<T> {
+  async #request<T>(request: ReadRequest, options: GetOptions | undefined, decode: Decode<T>): Promise<T> {
     const { definition, key } = request
     const limits = waitLimitsOf(options, this.#deps.clock)
     const answer = await this.read(request, limits, options?.from)

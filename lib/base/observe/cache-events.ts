@@ -29,7 +29,7 @@ export const PENDING_EVENTS_MAX = 10_000
 interface Listener<What = never> {
   readonly wants: (namespace: string) => boolean
   /** It must not throw. */
-  readonly tell: (what: What) => void
+  readonly notify: (what: What) => void
 }
 
 export class CacheEventBus {
@@ -62,8 +62,8 @@ export class CacheEventBus {
       return
     }
     this.#pending.push(() =>
-      notifyEach(listeners, ({ wants, tell }) => {
-        if (wants(namespace)) tell(what as never)
+      notifyEach(listeners, ({ wants, notify }) => {
+        if (wants(namespace)) notify(what as never)
       })
     )
     if (this.#pending.length === 1) this.#deps.clock.defer(() => this.#deliverPending())

@@ -37,8 +37,8 @@ export class Emitter<Map extends object> {
 }
 
 /** A listener that is added during the call gets only later events. Otherwise one that re-adds itself would loop. */
-export function notifyEach<Listener>(listeners: ReadonlySet<Listener>, tell: (listener: Listener) => void): void {
-  for (const listener of [...listeners]) if (listeners.has(listener)) tell(listener)
+export function notifyEach<Listener>(listeners: ReadonlySet<Listener>, notify: (listener: Listener) => void): void {
+  for (const listener of [...listeners]) if (listeners.has(listener)) notify(listener)
 }
 
 /** Calls a listener of the application, and logs its error. */

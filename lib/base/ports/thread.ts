@@ -3,7 +3,7 @@ export type Answers = { readonly [question: string]: (options: never) => Promise
 
 export interface Thread<A extends Answers> {
   /** Sends a request. Rejects if the thread exits before it has replied. Options and results are plain values. */
-  ask<Name extends keyof A>(name: Name, options: Parameters<A[Name]>[0]): ReturnType<A[Name]>
+  request<Name extends keyof A>(name: Name, options: Parameters<A[Name]>[0]): ReturnType<A[Name]>
   /** Resolves with the reason when the thread has exited. */
   readonly ended: Promise<Error>
   stop(): Promise<unknown>

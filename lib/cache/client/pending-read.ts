@@ -62,7 +62,7 @@ import {
   type FailedLoad,
   isRetained,
   type MonotonicReads,
-  mayAskBackups,
+  mayUseBackups,
   type OpenRead,
   type ReadRequest,
   requestOf,
@@ -230,7 +230,7 @@ export class PendingRead implements OpenRead {
   /** Falls back to the loader if there is one. Otherwise a possibly outdated local record is better than an error. */
   #meshFailed(error: unknown): void {
     if (this.#fallbackLoad?.beginAfter(error) === true) return
-    const mayBeOld = isNoAnswer(error) && mayAskBackups(this.request) && this.request.isExact !== true
+    const mayBeOld = isNoAnswer(error) && mayUseBackups(this.request) && this.request.isExact !== true
     const here = mayBeOld ? this.#deps.backupClient.storedHere(this) : undefined
     if (here === undefined) this.#failed(error)
     else this.answered(here)
@@ -248,7 +248,7 @@ export class PendingRead implements OpenRead {
 
   /** Undefined if only the primary may answer. */
   #ensureFailover(): Failover | undefined {
-    if (mayAskBackups(this.request)) this.#failover ??= new Failover(this, this.#deps)
+    if (mayUseBackups(this.request)) this.#failover ??= new Failover(this, this.#deps)
     return this.#failover
   }
 
@@ -335,7 +335,7 @@ export class PendingRead implements OpenRead {
       })
     }
     // After a failover, a hedge is pointless: the backups have been tried, and had no value.
-    const mayHedge = mayAskBackups(request) && request.isExact !== true && this.#failover?.hasBegun !== true
+    const mayHedge = mayUseBackups(request) && request.isExact !== true && this.#failover?.hasBegun !== true
     const loadMs = request.definition.loadTimeoutMs * 2
     const terms = { timeoutMs: this.attemptMs, loadMs, untilMs: this.#untilMs, onSlow: mayHedge ? hedge : notHedged }
     const call = client.begin(primary, requestOf(request, this.keepsCopy), terms, reply => {

@@ -107,7 +107,7 @@ export interface OpenRead {
 }
 
 /** Whether backups may answer a read in place of the primary. */
-export function mayAskBackups({ definition, freshness }: ReadRequest): boolean {
+export function mayUseBackups({ definition, freshness }: ReadRequest): boolean {
   return definition.backups > 0 && (freshness === 'usual' || freshness === 'fresh')
 }
 

@@ -22,7 +22,7 @@ import { noPrimary, notInTime, OVERLOADED_PAUSE_MS, overloaded } from './call-er
 const REFUSED_PAUSE_MS_MIN = 25
 const REFUSED_PAUSE_MS_MAX = 400
 
-export type AskDeps = Pick<Context, 'clock' | 'client' | 'server' | 'topology'>
+export type RequestDeps = Pick<Context, 'clock' | 'client' | 'server' | 'topology'>
 
 interface RequestTerms<Target> {
   readonly cache: Pick<CacheDefinition, 'name'>
@@ -42,7 +42,7 @@ interface MemberReply {
 
 /** The result is null if the member has departed. */
 export async function requestWithRetry<Target extends PeerId | undefined | null>(
-  deps: AskDeps,
+  deps: RequestDeps,
   { cache, target, timeoutMs, requestTo }: RequestTerms<Target>
 ): Promise<MemberReply | Extract<Target, null>> {
   const { clock, topology } = deps
@@ -97,7 +97,7 @@ export async function afterRefusal(
 }
 
 async function sendOnce(
-  { clock, client, server, topology }: AskDeps,
+  { clock, client, server, topology }: RequestDeps,
   member: PeerId,
   request: Request,
   timeoutMs: number

@@ -37,7 +37,7 @@ import type { InvalidationBroadcaster } from '../near-cache/invalidation-broadca
 import { tombstonesOf } from '../primary/clear-handler.ts'
 import { KEYS_PER_PAGE } from '../primary/scan-handler.ts'
 import { listOf, type Names, noDataMember, overloaded, unexpected } from './call-errors.ts'
-import { type AskDeps, requestWithRetry } from './request-with-retry.ts'
+import { type RequestDeps, requestWithRetry } from './request-with-retry.ts'
 
 /** Maximum number of members from which one round requests a page. It bounds the waste if a caller stops early. */
 const PAGES_AT_ONCE_MAX = 16
@@ -52,7 +52,7 @@ const ROUNDS_AT_ONCE_MAX = 4
  */
 const OPEN_ROUNDS_MAX = 1_024
 
-export interface ScatterGatherDeps extends AskDeps, Pick<Context, 'meshClock'> {
+export interface ScatterGatherDeps extends RequestDeps, Pick<Context, 'meshClock'> {
   readonly store: Pick<Store, 'addRangeTombstone'>
   readonly broadcaster: Pick<InvalidationBroadcaster, 'cleared'>
 }

@@ -20,14 +20,14 @@ import { ACKS_ALL, MEMBERS_MAX } from '../../cluster/rpc/fields.ts'
 import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import { isNoAnswer, listOf, type Names, unexpected } from './call-errors.ts'
-import { type AskDeps, requestWithRetry } from './request-with-retry.ts'
+import { type RequestDeps, requestWithRetry } from './request-with-retry.ts'
 
 /** Maximum number of departed members that one error lists. */
 const NAMED_MAX = 16
 /** The primary's deadline is up to this much earlier than the caller's, so that its reply arrives in time. */
 const RETURN_MS_MAX = 200
 
-export type UnconfirmedWritesDeps = AskDeps & Pick<Context, 'meshClock'>
+export type UnconfirmedWritesDeps = RequestDeps & Pick<Context, 'meshClock'>
 
 export interface AckCount {
   readonly acked: number
@@ -48,11 +48,11 @@ interface PrimaryProcess {
    * Its reply to a `waitForBackups` that covered all these writes. Later calls reuse it unless they require more
    * backups.
    */
-  confirmed: { readonly askedFor: number; readonly answer: AckCount } | undefined
+  confirmed: { readonly requestedAcks: number; readonly answer: AckCount } | undefined
 }
 
 function confirmedAnswer({ confirmed }: PrimaryProcess, wanted: number): AckCount | undefined {
-  return confirmed !== undefined && confirmed.askedFor >= wanted ? confirmed.answer : undefined
+  return confirmed !== undefined && confirmed.requestedAcks >= wanted ? confirmed.answer : undefined
 }
 
 export class UnconfirmedWrites {
@@ -102,7 +102,7 @@ export class UnconfirmedWrites {
    */
   #forgetDeparted(primaries: Map<string, PrimaryProcess>): void {
     const departed = [...primaries].filter(([, primary]) => this.#hasDeparted(primary))
-    departed.sort(([, a], [, b]) => (a.confirmed?.askedFor ?? 0) - (b.confirmed?.askedFor ?? 0))
+    departed.sort(([, a], [, b]) => (a.confirmed?.requestedAcks ?? 0) - (b.confirmed?.requestedAcks ?? 0))
     for (const [name] of departed.slice(1)) primaries.delete(name)
   }
 
@@ -140,7 +140,7 @@ export class UnconfirmedWrites {
       }
       if (primaries.get(name) !== primary || primary.writes !== writes) continue
       if (answer !== null && confirmedAnswer(primary, wanted) === undefined)
-        primary.confirmed = { askedFor: wanted, answer }
+        primary.confirmed = { requestedAcks: wanted, answer }
       const hasAllBackups = wanted >= cache.backups || (answer !== null && answer.wanted < wanted)
       // A departed member is reported only once. The next `waitForBackups` ignores its writes.
       if (answer === null || hasAllBackups) primaries.delete(name)

@@ -45,7 +45,7 @@ export interface LoadResult extends LoadOutcome {
   /** The duration of the loader, if it has returned a value. */
   readonly loadMs?: number
   readonly isAborted?: true
-  /** The value comes from another region (`LoadRules.askOutside`), not from the origin. */
+  /** The value comes from another region (`LoadRules.requestFromOutside`), not from the origin. */
   readonly isForeign?: true
 }
 

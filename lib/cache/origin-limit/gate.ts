@@ -209,9 +209,9 @@ class Gate {
 
   /** Starts the calls that need no permit, and requests permits for the others. */
   #dispatch(): void {
-    const canAsk = this.#deps.permits.isCoordinatorHealthy(this.definition)
-    this.#startWithoutPermits(canAsk)
-    if (!canAsk) return
+    const isCoordinatorHealthy = this.#deps.permits.isCoordinatorHealthy(this.definition)
+    this.#startWithoutPermits(isCoordinatorHealthy)
+    if (!isCoordinatorHealthy) return
     const lacking = Math.min(this.queued, this.definition.loadConcurrency) - this.#permitRequests
     for (let i = 0; i < lacking; i++) this.#requestPermit()
   }
@@ -219,10 +219,12 @@ class Gate {
   /**
    * While the coordinator is unavailable, this member runs its even share of `loadConcurrency`, and at least one call.
    */
-  #startWithoutPermits(canAsk: boolean): void {
+  #startWithoutPermits(isCoordinatorHealthy: boolean): void {
     const { permits } = this.#deps
     const permitted = this.running - this.#unpermitted
-    const max = canAsk ? permits.freeCalls(this.definition) : permits.evenShare(this.definition) - permitted
+    const max = isCoordinatorHealthy
+      ? permits.freeCalls(this.definition)
+      : permits.evenShare(this.definition) - permitted
     while (this.queued > 0 && this.#unpermitted < max) this.#startNext(undefined)
   }
 

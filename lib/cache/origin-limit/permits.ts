@@ -129,7 +129,11 @@ export class OriginPermits {
   }
 
   #serve(peer: PeerId, { namespace, ...terms }: MessageOf<'askPermit'>, respond: Respond): Cancel {
-    return getOrMake(this.#coordinated, namespace, () => new PermitCoordinator(this.#deps)).ask(peer, terms, respond)
+    return getOrMake(this.#coordinated, namespace, () => new PermitCoordinator(this.#deps)).enqueue(
+      peer,
+      terms,
+      respond
+    )
   }
 
   #release(peer: PeerId, { namespace, permit, outcome }: MessageOf<'permitOver'>): void {
@@ -175,7 +179,7 @@ class PermitCoordinator {
     this.#deps = deps
   }
 
-  ask(peer: PeerId, terms: PermitTerms, respond: Respond): Cancel {
+  enqueue(peer: PeerId, terms: PermitTerms, respond: Respond): Cancel {
     this.#terms = terms
     const loadTimeoutMs = terms.lifeMs / 2
     const number = ++this.#arrivals

@@ -28,7 +28,7 @@ import type { MemberRecord, View } from './view.ts'
 
 /** Maximum wait for the other members after this one has announced itself. It keeps the whole join within 10 s. */
 const JOIN_MS_MAX = 8_000
-/** Cap on `sinceHeardMs`. A member that sends nothing to any peer is declared dead within this time. */
+/** Cap on `sinceLastReceivedMs`. A member that sends nothing to any peer is declared dead within this time. */
 const SINCE_LAST_FRAME_MS_MAX = 30_000
 /** How long to wait for one relay before the next one is tried too. The first attempt is not cancelled. */
 const RELAY_MS_MAX = 1_000

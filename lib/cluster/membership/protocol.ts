@@ -122,14 +122,14 @@ export class MembershipProtocol {
    */
   respondingMembers(nowMs: number, view = this.view): number {
     const { peerStates, self } = this.#memberTable
-    let heard = self.addresses.length > 0 ? 1 : 0
-    if (this.#viewSync.isInDoubt) return heard
+    let responding = self.addresses.length > 0 ? 1 : 0
+    if (this.#viewSync.isInDoubt) return responding
     for (const { id } of view.listening()) {
       const peerState = id === self.id ? undefined : peerStates.get(id)
       // An exited process must not count, because its successor may already be in the view under a new id.
-      if (peerState?.hasExited === false && peerState.acceptedAtMs > nowMs - LEASE_MS) heard++
+      if (peerState?.hasExited === false && peerState.acceptedAtMs > nowMs - LEASE_MS) responding++
     }
-    return heard
+    return responding
   }
 
   /** See `starvation-detector.ts`. */

@@ -8,7 +8,7 @@
  *   reply.
  *
  * `begin` reports completion through a callback, because it runs for every read, and a promise would cost as much as
- * the call itself. `ask` returns a promise, for less frequent callers.
+ * the call itself. `request` returns a promise, for less frequent callers.
  *
  * After a stall of this process, timers fire before sockets are read, so a reply may be sitting unread in the socket.
  * To avoid blaming the peer for that, a call whose deadline fires late gets one grace period.
@@ -107,7 +107,7 @@ export interface RpcClientDeps extends Pick<Runtime, 'clock' | 'stats'> {
   readonly outbox: Outbox
   readonly tracing: Pick<Tracing, 'call'>
   /** When bytes were last received from a peer. */
-  readonly heardAtMs: (peer: PeerId) => number
+  readonly lastReceivedAtMs: (peer: PeerId) => number
 }
 
 export class RpcClient {
@@ -299,7 +299,7 @@ export class RpcClient {
   #deadlineReached(call: OpenCall): void {
     const nowMs = this.#deps.clock.monotonic()
     const { timeoutMs, untilMs = 0, isTransfer } = call.options
-    const moreMs = Math.floor(Math.min(untilMs, this.#deps.heardAtMs(call.peer) + timeoutMs) - nowMs)
+    const moreMs = Math.floor(Math.min(untilMs, this.#deps.lastReceivedAtMs(call.peer) + timeoutMs) - nowMs)
     if (moreMs > 0) return this.#deadlines.set(call, moreMs)
     if (isTransfer && nowMs + timeoutMs <= untilMs) {
       call.hasTimedOut = true

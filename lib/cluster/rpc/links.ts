@@ -83,7 +83,7 @@ interface Link {
   /** The region of the peer, if it is another one. */
   region: string | undefined
   /** When bytes were last received. */
-  heardAtMs: number
+  lastReceivedAtMs: number
   /** When this member last sent a heartbeat. */
   heartbeatAtMs: number
   /** The bytes received since then. */
@@ -166,15 +166,15 @@ export class Links implements LinkEvents {
 
   /** The peers from which bytes have been received since `sinceMs`. */
   peersActiveSince(sinceMs: number): PeerId[] {
-    const heard: PeerId[] = []
+    const active: PeerId[] = []
     this.#links.forEach((link, peer) => {
-      if (link.heardAtMs >= sinceMs && this.has(peer)) heard.push(peer)
+      if (link.lastReceivedAtMs >= sinceMs && this.has(peer)) active.push(peer)
     })
-    return heard
+    return active
   }
 
   lastReceivedAtMs(peer: PeerId): number {
-    return this.#links.get(peer)?.heardAtMs ?? 0
+    return this.#links.get(peer)?.lastReceivedAtMs ?? 0
   }
 
   onUp(peer: PeerId, relay?: PeerId): void {
@@ -187,7 +187,7 @@ export class Links implements LinkEvents {
       hello: undefined,
       isUp: false,
       region: undefined,
-      heardAtMs: clock.monotonic(),
+      lastReceivedAtMs: clock.monotonic(),
       heartbeatAtMs: 0,
       bytesSinceHeartbeat: 0,
       viewHash: undefined,
@@ -231,11 +231,11 @@ export class Links implements LinkEvents {
   onBytes(peer: PeerId, count: number): void {
     const link = this.#links.get(peer)
     if (link === undefined) return
-    link.heardAtMs = this.#deps.clock.monotonic()
+    link.lastReceivedAtMs = this.#deps.clock.monotonic()
     link.bytesSinceHeartbeat += count
     if (!link.isUp || link.bytesSinceHeartbeat < HEARTBEAT_AFTER_BYTES) return
-    if (link.heardAtMs - link.heartbeatAtMs < HEARTBEAT_EVERY_MS) return
-    link.heartbeatAtMs = link.heardAtMs
+    if (link.lastReceivedAtMs - link.heartbeatAtMs < HEARTBEAT_EVERY_MS) return
+    link.heartbeatAtMs = link.lastReceivedAtMs
     link.bytesSinceHeartbeat = 0
     this.#deps.outbox.sendHeartbeat(peer)
   }
@@ -269,7 +269,7 @@ export class Links implements LinkEvents {
     if (!this.#accepts(peer, link, frame, isFirstHello) || isFirstHello) return
     if (!link.isUp) this.#markUp(peer, link)
     if (frame.messages.some(({ message }) => this.#isAnswer(message.type)))
-      this.#deps.client.answerReceived(peer, link.heardAtMs)
+      this.#deps.client.answerReceived(peer, link.lastReceivedAtMs)
     if (link.region === undefined) this.#compareViews(peer, link, frame.viewHash)
     this.#inbox.add(peer, frame.messages, bytes)
   }

@@ -287,7 +287,7 @@ export class Topology {
     return this.#membership.peers.hasExited(peer)
   }
 
-  /** See `Membership.sinceHeardMs`. */
+  /** See `Membership.sinceLastReceivedMs`. */
   sinceLastReceivedMs(peer: PeerId): number {
     return this.#membership.sinceLastReceivedMs(peer)
   }

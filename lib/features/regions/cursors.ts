@@ -98,7 +98,7 @@ export class Cursors {
   }
 
   /** The region has confirmed this list. If a newer list has replaced it meanwhile, that one stays. */
-  toldForgotten(partition: number, namespaces: readonly string[]): void {
+  forgottenSent(partition: number, namespaces: readonly string[]): void {
     if (this.forgottenIn(partition) === namespaces) this.#forgotten.delete(partition)
   }
 
@@ -169,7 +169,7 @@ export class Cursors {
     }
   }
 
-  heard(peer: PeerId, cursor: Cursor): void {
+  handleProgress(peer: PeerId, cursor: Cursor): void {
     const { replicator, topology } = this.#deps
     const { partition, epoch: stamp, member, position, forgotten } = cursor
     const history = [{ stamp, member, apartFrom: 0, from: 0, lacksBelow: 0 }]

@@ -16,9 +16,9 @@ import { ALL_CACHES } from '../../store/range-tombstones.ts'
 import { ASIDE } from '../../store/record.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
-import { type AnswerDeps, mustLoadAlone, readFor } from './ask.ts'
 import type { ForeignChanges } from './foreign-changes.ts'
 import { modeOf } from './region-follower.ts'
+import { type AnswerDeps, mustLoadAlone, readFor } from './region-reads.ts'
 
 /** Maximum wait for a backup. One that takes longer is assumed to be full or dead. */
 const BACKUP_MS_MAX = 1_000

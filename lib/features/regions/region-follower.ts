@@ -279,7 +279,7 @@ export class RegionFollower {
   }
 
   /** Whether the region has these positions of the logs, and all clears up to that time. */
-  hasHeard(positions: ReadonlyMap<number, number>, atMs: number): boolean {
+  hasReceived(positions: ReadonlyMap<number, number>, atMs: number): boolean {
     for (const { sinceMs } of this.#allClears) if (sinceMs <= atMs) return false
     for (const [partition, position] of positions) if (position > this.cursors.completeUpTo(partition)) return false
     return true
@@ -300,13 +300,13 @@ export class RegionFollower {
   }
 
   /** Applies cursors from another member or from the files. They are valid for the region's start at `sinceMs`. */
-  heard(peer: PeerId, { sinceMs, positions, tombstones }: Progress): void {
+  handleProgress(peer: PeerId, { sinceMs, positions, tombstones }: Progress): void {
     this.#addClears(tombstones)
     this.servesSince(sinceMs)
     for (const cursor of positions) {
       const { partition, forgotten } = cursor
       if (partition >= PARTITIONS) continue
-      if (sinceMs >= this.#sinceMs) this.cursors.heard(peer, cursor)
+      if (sinceMs >= this.#sinceMs) this.cursors.handleProgress(peer, cursor)
       else if (forgotten.length > 0) this.cursors.noteForgotten(partition, forgotten)
       if (forgotten.length > 0 && this.#deps.replicator.isTaken(partition)) this.grown(partition)
     }
@@ -400,7 +400,7 @@ export class RegionFollower {
       }
       this.#partsInFlight.delete(partition)
       this.cursors.move(partition, position, history)
-      this.cursors.toldForgotten(partition, part.forgotten)
+      this.cursors.forgottenSent(partition, part.forgotten)
       const hasMore = !isComplete || this.cursors.isUnacknowledged(partition, this.#deps.store.lastPosition(partition))
       if (hasMore || this.cursors.forgottenIn(partition).length > 0) this.#grown.add(partition)
     }

@@ -91,7 +91,7 @@ export class RegionWaits {
     const own = topology.table().partitionsOf(topology.self)
     const used = own.filter(partition => store.lastPosition(partition) > 0)
     const positions = new Map(used.map(partition => [partition, store.lastPosition(partition)]))
-    const late = (): RegionFollower[] => followers.filter(follower => !follower.hasHeard(positions, atMs))
+    const late = (): RegionFollower[] => followers.filter(follower => !follower.hasReceived(positions, atMs))
     await waitUntil(clock, endMs, () => isMoved() || late().length === 0)
     return isMoved() || replicator.syncing > 0 ? [topology.self] : late().map(({ region }) => region)
   }

@@ -26,13 +26,13 @@ import { fetchesFromRegions, sendsValues } from '../../store/region-mode.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampMs, stampOf } from '../../store/version.ts'
-import { type ForeignValue, mustLoadAlone, requestInTurn } from './ask.ts'
 import { Checkpoints, CURSORS_MAX } from './checkpoints.ts'
 import { Contacts, type ContactsDeps } from './contacts.ts'
 import type { Progress } from './cursors.ts'
 import { ForeignChanges, REPLICA_MS_MAX } from './foreign-changes.ts'
 import { Gateway, type GatewayDeps } from './gateway.ts'
 import { changedIn, modeOf, RegionFollower, withFirstStamp } from './region-follower.ts'
+import { type ForeignValue, mustLoadAlone, requestInTurn } from './region-reads.ts'
 import { RegionStart } from './region-start.ts'
 import { RegionWaits } from './region-waits.ts'
 
@@ -122,7 +122,7 @@ export class Regions implements ChangeFeed, Lifecycle {
     replicator.lost.on(({ record }) => this.#lost(record))
     links.contactUp.on(() => this.#look())
     links.up.on(({ peer }) => this.#announcePositions([peer], true))
-    links.listen(['regionPositions'], (peer, notice) => this.#followerOf(notice.region)?.heard(peer, notice))
+    links.listen(['regionPositions'], (peer, notice) => this.#followerOf(notice.region)?.handleProgress(peer, notice))
   }
 
   /**
@@ -198,7 +198,7 @@ export class Regions implements ChangeFeed, Lifecycle {
     this.#hasStarted = true
     if (!meshClock.isFromFiles) return
     for (const progress of regions) {
-      this.#followerOf(progress.region)?.heard(self, progress)
+      this.#followerOf(progress.region)?.handleProgress(self, progress)
       this.#post(links.peers(), progress)
     }
     for (const { namespace, partition, position } of dropped) this.forgotten(namespace, partition, position)

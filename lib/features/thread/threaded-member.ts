@@ -98,8 +98,15 @@ export class ThreadedMember extends LocalMember {
     const named = membership.discovery.named
     const { mailbox } = this.#mailboxReader
     // The id must be known before the first link. Otherwise the thread would count as another process.
-    membership.companion = await this.#thread.ask('make', { settings, sources, regions, application, named, mailbox })
-    this.#threadHealth = await this.#thread.ask('join', undefined)
+    membership.companion = await this.#thread.request('make', {
+      settings,
+      sources,
+      regions,
+      application,
+      named,
+      mailbox
+    })
+    this.#threadHealth = await this.#thread.request('join', undefined)
     this.#checkLater()
   }
 
@@ -147,7 +154,7 @@ export class ThreadedMember extends LocalMember {
 
   /** A leave stops the thread before this member, so a failure during a leave is not reported as a crash. */
   #threadReady(options: ReadyOptions): Promise<void> {
-    return this.#thread.ask('ready', options).catch((error: unknown) => {
+    return this.#thread.request('ready', options).catch((error: unknown) => {
       throw this.#isLeaving ? this.modules.topology.leftError() : error
     })
   }
@@ -185,7 +192,7 @@ export class ThreadedMember extends LocalMember {
   /** Undefined if the thread has crashed, or hangs. Then it hands nothing over. */
   async #threadLeaves(time: LeaveTime): Promise<LeaveResult | undefined> {
     const { clock, log } = this.modules
-    const leaving = this.#thread.ask('leave', time).catch((err: unknown) => {
+    const leaving = this.#thread.request('leave', time).catch((err: unknown) => {
       log.warn({ code: 'CACHEMESH_THREAD', err }, `the thread with the keys has failed to leave: ${errorText(err)}`)
       return undefined
     })

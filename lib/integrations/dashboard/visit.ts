@@ -29,7 +29,7 @@ export interface Connection {
   readonly server?: Pick<Server, 'listening' | 'address'> | undefined
 }
 
-export interface Asked {
+export interface HttpRequest {
   readonly url?: string | undefined
   readonly method?: string | undefined
   readonly headers: Visitor['headers']
@@ -37,7 +37,7 @@ export interface Asked {
 }
 
 /** Returns undefined if the request is not for the dashboard at `path`. */
-export function visitOf({ url = '/', method = 'GET', headers, socket }: Asked, path: string): Visit | undefined {
+export function visitOf({ url = '/', method = 'GET', headers, socket }: HttpRequest, path: string): Visit | undefined {
   const [pathname = '', query = ''] = url.split('?', 2)
   if (pathname !== path && !pathname.startsWith(`${path}/`)) return undefined
   return {

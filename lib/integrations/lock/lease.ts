@@ -52,7 +52,7 @@ export interface Grant {
   readonly token: number
   readonly ttlMs: number
   /** When the request was sent, by `performance.now()`. */
-  readonly askedAtMs: number
+  readonly requestedAtMs: number
   /** Starts the TTL again. False if the key has expired or has another owner. */
   renew(): Promise<boolean>
   /** Deletes the key if it still has this owner. It never rejects. */
@@ -77,7 +77,7 @@ export class HeldLock implements Lock {
     this.token = grant.token
     this.#mesh = mesh
     this.#grant = grant
-    this.#extendFrom(grant.askedAtMs)
+    this.#extendFrom(grant.requestedAtMs)
   }
 
   get isHeld(): boolean {
@@ -103,23 +103,23 @@ export class HeldLock implements Lock {
     this.#mesh.warn('CACHEMESH_LOCK_LOST', message)
   }
 
-  #extendFrom(askedAtMs: number): void {
+  #extendFrom(requestedAtMs: number): void {
     const { ttlMs } = this.#grant
     const after = (untilMs: number, run: () => void) => setTimeout(run, untilMs - performance.now()).unref()
-    this.#validUntilMs = askedAtMs + ttlMs * (1 - MARGIN_SHARE)
+    this.#validUntilMs = requestedAtMs + ttlMs * (1 - MARGIN_SHARE)
     this.#renewalError = undefined
     clearTimeout(this.#expiry)
     this.#expiry = after(this.#validUntilMs, () => this.#expire())
-    this.#renewal = after(askedAtMs + ttlMs / RENEWALS_PER_TTL, () => void this.#renew())
+    this.#renewal = after(requestedAtMs + ttlMs / RENEWALS_PER_TTL, () => void this.#renew())
   }
 
   async #renew(): Promise<void> {
-    const askedAtMs = performance.now()
+    const requestedAtMs = performance.now()
     try {
       if (!this.isHeld) return
       if (!(await this.#grant.renew())) this.lose('the mesh no longer has its lease')
       // A lease that has lapsed here stays lost, even if the mesh has renewed it.
-      else if (this.isHeld) this.#extendFrom(askedAtMs)
+      else if (this.isHeld) this.#extendFrom(requestedAtMs)
     } catch (error) {
       this.#renewalError = error
       if (isMeshError(error, 'ERR_MESH_LEFT')) this.lose('it has left the mesh', error)

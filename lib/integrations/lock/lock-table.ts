@@ -52,14 +52,14 @@ export class LockTable {
     if (this.#held >= HELD_MAX) throw tooManyLocks(name)
     // Each attempt has an owner of its own. So a late delete for a failed attempt cannot free a later grant.
     const owner = randomUUID()
-    const askedAtMs = performance.now()
+    const requestedAtMs = performance.now()
     const version = await this.#create(name, owner, ttlMs, signal)
     if (version === false) return undefined
     const lock = new HeldLock(this.#mesh, {
       name,
       token: tokenOf(version),
       ttlMs,
-      askedAtMs,
+      requestedAtMs,
       renew: () => this.#renew(name, owner, ttlMs),
       free: () => this.#free(name, owner)
     })

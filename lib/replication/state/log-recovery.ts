@@ -109,8 +109,8 @@ export class LogRecovery<P extends NewPrimary> {
   /** Handles the state that a member has reported. Its log is fenced from now on. */
   handleState(id: PeerId, state: LogState): void {
     const other = this.#progressTracker.find(id)
-    if (other?.phase !== 'asked') return
-    other.phase = 'heard'
+    if (other?.phase !== 'requested') return
+    other.phase = 'reported'
     other.state = state
     // Its epoch has never begun, so it has changed nothing.
     if (id === this.#lastForeign.member && !isSameEpoch(lastEpoch(state.history), this.#lastForeign))
@@ -135,14 +135,14 @@ export class LogRecovery<P extends NewPrimary> {
   // ── the log to begin with ──
 
   chooseIfAllReplied(): void {
-    if (this.#progressTracker.all.every(({ phase }) => phase !== 'asked')) this.choose()
+    if (this.#progressTracker.all.every(({ phase }) => phase !== 'requested')) this.choose()
   }
 
   /** Chooses the log to begin with, without waiting for silent members. Their logs are merged when they reply. */
   choose(): void {
     const { all } = this.#progressTracker
     if (this.#primary.role !== 'taking' || all.some(({ phase }) => phase === 'copying')) return
-    const candidates = all.filter(({ phase, state }) => phase === 'heard' && state !== EMPTY_LOG)
+    const candidates = all.filter(({ phase, state }) => phase === 'reported' && state !== EMPTY_LOG)
     // Fast path: when a mesh starts, this applies to thousands of partitions at once.
     if (candidates.length === 0) return this.#begin(NO_LEFTOVER)
     const own = this.#localLog.state()
@@ -170,7 +170,7 @@ export class LogRecovery<P extends NewPrimary> {
     const ownDigests = purged.position > 0 ? log.digestsIn(number, 0) : undefined
     const entries = this.#localLog.adopt(state, since, copied)
     other.copied = NONE
-    other.phase = 'heard'
+    other.phase = 'reported'
     // The purges of both logs count, as in a merge.
     if (ownDigests !== undefined)
       log.dropOthers(number, { digests: ownDigests, fork: 0, depth: changesFrom(epoch.member, before), purged })
@@ -197,7 +197,7 @@ export class LogRecovery<P extends NewPrimary> {
     if (held !== undefined) for (const other of tracker.all) other.beforeDrop = { held, purged: own.purged.last }
     // Most partitions are empty everywhere. Then there is nothing to merge, and no member has to follow.
     if (!tracker.has(1)) tracker.remove(({ state }) => state === EMPTY_LOG)
-    for (const other of tracker.all) if (other.phase === 'heard') this.#fetchMissing(other)
+    for (const other of tracker.all) if (other.phase === 'reported') this.#fetchMissing(other)
     tracker.replicateToAll()
     tracker.progressed()
   }

@@ -119,7 +119,7 @@ export class Partition {
     this.promised = epoch
     this.role = 'taking'
     this.progressTracker.reset(others)
-    for (const id of others) this.#deps.ask(this, id)
+    for (const id of others) this.#deps.requestState(this, id)
     this.#deps.progressed(this)
     this.logRecovery.chooseIfAllReplied()
   }
@@ -197,7 +197,7 @@ export class Partition {
     if (removed.length > 0) this.progressTracker.remove(other => removed.includes(other))
     for (const id of newcomers) this.progressTracker.requestState(id, placed.includes(id))
     for (const other of this.progressTracker.all)
-      if (other.phase === 'asked') other.mayBeNewer ||= placed.includes(other.id)
+      if (other.phase === 'requested') other.mayBeNewer ||= placed.includes(other.id)
     if (this.role === 'taking') this.logRecovery.chooseIfAllReplied()
     const isUnchanged = removed.length + this.progressTracker.all.length === 0 && !this.progressTracker.has(0)
     if (this.role === 'primary' && !isUnchanged) this.progressTracker.ranksChanged()

@@ -2,12 +2,12 @@
  * Tracks the other members of one partition for its primary: how much of the log each has acknowledged, and which part
  * it is sent next (replication.md P4, P6). Each member passes through these phases:
  *
- *   asked ─▶ heard ─┬─ its log has entries that this one lacks ─▶ merging ─┐
- *                   └──────────────────────────────────────────────────────┴─┬─ a replica ─▶ following
- *                                                                            └─ no replica ─▶ surplus ─▶ released
+ *   requested ─▶ reported ─┬─ its log has entries that this one lacks ─▶ merging ─┐
+ *                          └──────────────────────────────────────────────────────┴─┬─ a replica ─▶ following
+ *                                                                                   └─ no replica ─▶ surplus ─▶ released
  *
- * A member is `asked` until it has reported the state of its log, and `heard` afterwards. `log-recovery.ts` copies and
- * merges the logs, and then hands each member to `assignRole`.
+ * The primary first requests the state of each member's log. Once the members have reported it, `log-recovery.ts`
+ * copies and merges the logs, and then hands each member to `assignRole`.
  */
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { Copy } from '../../store/record.ts'
@@ -56,7 +56,7 @@ export interface ProgressTrackerDeps<P> {
   replicasOf(partition: number, backups?: number): readonly PeerId[]
   /** The members that rank higher in the next table. They receive the records in advance (replication.md P5). */
   nextReplicasOf(partition: number): readonly Ranked[]
-  ask(partition: P, peer: PeerId): void
+  requestState(partition: P, peer: PeerId): void
   /**
    * Schedules a part for this follower. `isUrgent`: the part has a new write or no records, and must not be queued
    * behind bulk copies.
@@ -69,12 +69,12 @@ export interface ProgressTrackerDeps<P> {
 }
 
 /** See the diagram above. `copying`: the new primary begins with the log of this member. */
-type Phase = 'asked' | 'heard' | 'copying' | 'merging' | 'following' | 'surplus' | 'released'
+type Phase = 'requested' | 'reported' | 'copying' | 'merging' | 'following' | 'surplus' | 'released'
 
 /** The replication state of one other member, as the primary tracks it. */
 export class ReplicaProgress {
   readonly id: PeerId
-  phase: Phase = 'asked'
+  phase: Phase = 'requested'
   /** It may have newer records than the primary. */
   mayBeNewer: boolean
   /** Its log was ahead of the one with which this epoch began. */
@@ -140,7 +140,7 @@ export class ProgressTracker<P extends Primary> {
 
   /** The members that have not reported the state of their log yet. */
   get awaited(): readonly PeerId[] {
-    return this.all.filter(({ phase }) => phase === 'asked').map(({ id }) => id)
+    return this.all.filter(({ phase }) => phase === 'requested').map(({ id }) => id)
   }
 
   /** Starts over with these members when an epoch begins, or with none when it ends. */
@@ -164,20 +164,20 @@ export class ProgressTracker<P extends Primary> {
   linked(id: PeerId, isJoining = false): void {
     const other = this.find(id)
     if (other === undefined && isJoining) this.requestState(id, false)
-    else if (other?.phase === 'asked') this.#deps.ask(this.#primary, id)
+    else if (other?.phase === 'requested') this.#deps.requestState(this.#primary, id)
     // It became a replica before it had a link.
     else if (other !== undefined) this.#deps.follow(this.#primary, id)
   }
 
   requestState(id: PeerId, mayBeNewer: boolean): void {
     const known = this.find(id)
-    if (known?.phase === 'asked') {
+    if (known?.phase === 'requested') {
       known.mayBeNewer ||= mayBeNewer
       return
     }
     if (known === undefined) this.all = [...this.all, new ReplicaProgress(id, mayBeNewer)]
     else this.forget(known, mayBeNewer)
-    this.#deps.ask(this.#primary, id)
+    this.#deps.requestState(this.#primary, id)
   }
 
   forget(other: ReplicaProgress, mayBeNewer = false): void {

@@ -34,7 +34,7 @@ function afterClears(): { store: Store; replay: Replay } {
     store,
     replicator,
     clock,
-    meshClock: { now: () => 1e6, hearFiles: () => true }
+    meshClock: { now: () => 1e6, observeFiles: () => true }
   } as unknown as ReplayDeps)
   for (let i = 0; i < CLEARS; i++)
     replay.apply(frameOf([{ kind: 'prefix', namespace: 'n', text: `s${(i % 2) * 15_000 + i}.`, stamp: 2, atMs: 100 }]))

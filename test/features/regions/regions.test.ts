@@ -325,7 +325,7 @@ it.each([false, true])(
     const { t } = await twoRegions(63)
     const sent = (): number => EU.reduce((sum, index) => sum + mesh(t, index).stats().regionChangesSentTotal, 0)
     // A newcomer misses positions in this way if it joins between two moves.
-    const heard = vi.spyOn(RegionFollower.prototype, 'heard').mockImplementation(() => {})
+    const heard = vi.spyOn(RegionFollower.prototype, 'handleProgress').mockImplementation(() => {})
     await t.until(products(t, 0).setMany(KEYS.map(key => [key, 1])))
     await t.run('6s')
     if (!isBroken) heard.mockRestore()
@@ -354,7 +354,7 @@ it('a new link brings each position once, although the first member was primary 
   }
   await t.until(products(t, 0).setMany(KEYS.map(key => [key, 1])))
   await t.run('6s')
-  const heard = vi.spyOn(RegionFollower.prototype, 'heard')
+  const heard = vi.spyOn(RegionFollower.prototype, 'handleProgress')
   t.disconnect(0, 1)
   await t.run('2s')
   const told = heard.mock.calls.flatMap(([peer, { positions }]) => (peer === 'member-0' ? positions : []))
@@ -482,11 +482,15 @@ describe('a cut between two regions', () => {
 
   it('may cost such tombstones and their primary, although a previous one tells its old positions late', async () => {
     const { t, read } = await withDroppedTombstones(1)
-    const { heard } = RegionFollower.prototype
-    vi.spyOn(RegionFollower.prototype, 'heard').mockImplementation(function (this: RegionFollower, peer, notice) {
-      heard.call(this, peer, notice)
+    const { handleProgress } = RegionFollower.prototype
+    vi.spyOn(RegionFollower.prototype, 'handleProgress').mockImplementation(function (
+      this: RegionFollower,
+      peer,
+      notice
+    ) {
+      handleProgress.call(this, peer, notice)
       const positions = notice.positions.map(told => ({ ...told, forgotten: [] }))
-      heard.call(this, 'previous-primary', { ...notice, positions })
+      handleProgress.call(this, 'previous-primary', { ...notice, positions })
     })
     await t.run('2s')
     t.crash(1)

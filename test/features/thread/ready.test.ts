@@ -22,7 +22,7 @@ function threadOf(t: Cluster): Thread<ThreadAnswers> {
   }
   let isStopped = false
   return {
-    ask: (name, options) =>
+    request: (name, options) =>
       (isStopped
         ? Promise.reject(new MeshError('ERR_MESH_UNAVAILABLE', 'The thread with the keys has ended'))
         : answers[name](options as never)) as never,

@@ -14,7 +14,7 @@ it('a lock that cannot be renewed is lost after 95 % of its TTL, counted from th
     name: 'import',
     token: 1,
     ttlMs: 1_000,
-    askedAtMs: performance.now(),
+    requestedAtMs: performance.now(),
     renew: () => new Promise<boolean>(() => {}),
     free: async () => {}
   }

@@ -42,8 +42,8 @@ export function countsAreExact(history: MeshHistory, knobs: Knobs): Checker {
       const tally = tallies.get(call.key)
       if ((call.kind !== 'add' && call.kind !== 'count') || tally === undefined) return
       if (call.kind === 'add' && call.failed !== undefined && call.isUnknown !== true) tally.possible--
-      const mayAskBackups = call.kind === 'count' && knobs.backups > 0 && history.stableSinceMs() >= call.beganMs
-      if (call.value !== undefined) judge(call, call.value, tally, call.isCopy || mayAskBackups || mayLose(tally))
+      const mayUseBackups = call.kind === 'count' && knobs.backups > 0 && history.stableSinceMs() >= call.beganMs
+      if (call.value !== undefined) judge(call, call.value, tally, call.isCopy || mayUseBackups || mayLose(tally))
       if (call.kind === 'add' && call.failed === undefined) tally.acknowledgedAtMs.push(call.endedMs)
     }
   }

@@ -30,16 +30,16 @@ type Questions = Record<'answered' | 'unanswered', (options: undefined) => Promi
 it('an answered question does not wait for the exit of the thread, which would keep it in memory', async () => {
   const thread = startThread<Questions, never>(() => {})
   const waits = vi.spyOn(thread.ended, 'then')
-  for (let i = 0; i < 10; i++) expect(await thread.ask('answered', undefined)).toBe('yes')
+  for (let i = 0; i < 10; i++) expect(await thread.request('answered', undefined)).toBe('yes')
   expect(waits).not.toHaveBeenCalled()
 })
 
 it('the exit of the thread fails open questions and later ones', async () => {
   const thread = startThread<Questions, never>(() => {})
-  const open = thread.ask('unanswered', undefined)
+  const open = thread.request('unanswered', undefined)
   void thread.stop()
   await expect(open).rejects.toThrow('The thread with the keys has stopped: exit code 1')
-  await expect(thread.ask('unanswered', undefined)).rejects.toMatchObject({ code: 'ERR_MESH_UNAVAILABLE' })
+  await expect(thread.request('unanswered', undefined)).rejects.toMatchObject({ code: 'ERR_MESH_UNAVAILABLE' })
 })
 
 it.each([null, Object.assign(new Error('broken'), { code: 7 })])(

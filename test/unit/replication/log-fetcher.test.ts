@@ -65,7 +65,7 @@ test('a page that arrives after its fetch was restarted is ignored', () => {
       clock,
       client: fake<RpcClient>({ transfer: (_peer, _request, onEnd) => void inFlight.push(onEnd) }),
       stats: new Stats(),
-      pace: new RateLimiter(clock, 1e9),
+      rateLimiter: new RateLimiter(clock, 1e9),
       hasCallers: () => true
     })
   )
@@ -75,10 +75,10 @@ test('a page that arrives after its fetch was restarted is ignored', () => {
     number: 0,
     promised: { stamp: 1, member: 'self' },
     progressTracker: fake({ find: () => progress }),
-    otherLogs: fake({ fetched })
+    logRecovery: fake({ fetched })
   })
-  logFetcher.fetch(partition, 'peer', LACK)
-  logFetcher.fetch(partition, 'peer', LACK)
+  logFetcher.fetch(partition, 'peer', GAP)
+  logFetcher.fetch(partition, 'peer', GAP)
 
   const page = { entries: [], isComplete: true, purged: NOTHING_PURGED, digests: undefined, writers: [] }
   const [outdated, current] = inFlight

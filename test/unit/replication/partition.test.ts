@@ -22,7 +22,7 @@ function partitionAt(self: string, log: ModelLog, replicas = ['a', 'b'], follow 
     log,
     replicasOf: () => replicas,
     nextReplicasOf: () => [],
-    ask: () => {},
+    requestState: () => {},
     fetch: () => {},
     follow,
     progressed: () => {},

@@ -16,7 +16,7 @@ test.each([
     clock: new ManualClock(),
     server: new FakeServer(),
     client: fake({
-      ask: async peer => (peer === 'ready' ? { type: 'prepared', isReady: true } : new CallFailed('lost', false))
+      request: async peer => (peer === 'ready' ? { type: 'prepared', isReady: true } : new CallFailed('lost', false))
     }),
     topology: fakeTopology({
       state: 'ready',

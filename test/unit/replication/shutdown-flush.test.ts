@@ -39,15 +39,15 @@ test('the last changes of many partitions are sent in full batches, and not in o
     client: fake({ transfer }),
     topology: fakeTopology({
       isLeaving: () => true,
-      isDeserted: () => true,
+      hasNoDataMembers: () => true,
       isSuspect: () => false,
       holders: () => ['peer'],
       viewHash: () => 1,
       processesHash: () => 1
     }),
     partitions: numbers.map(number => fake<Partition>({ number, isUnread: true, log })),
-    takeoverScheduler: fake({ nextEpoch: () => fake({ stamp: 1 }), heardEpoch: () => {} }),
-    sentTombstones: fake({ unsentTo: () => fake({ tombstones: [] }), heard: () => {} })
+    takeoverScheduler: fake({ nextEpoch: () => fake({ stamp: 1 }), observeEpoch: () => {} }),
+    sentTombstones: fake({ unsentTo: () => fake({ tombstones: [] }), merge: () => {} })
   })
   flush.tableChanged()
   await turn()

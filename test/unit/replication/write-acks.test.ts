@@ -5,15 +5,15 @@ import { WriteAcks, type WriteAcksDeps } from '../../../lib/replication/write-ac
 import { ManualClock } from '../cluster/rpc/manual-clock.ts'
 
 it('a write from the smaller side of a split is confirmed only when the returned members have told their logs', () => {
-  let hearsEnough = false
-  const topology = { replicasOf: () => ['self', 'backup'], isSuspect: () => false, hearsEnough: () => hearsEnough }
+  let hasMinMembers = false
+  const topology = { replicasOf: () => ['self', 'backup'], isSuspect: () => false, hasMinMembers: () => hasMinMembers }
   const acks = new WriteAcks({ topology, clock: new ManualClock() } as unknown as WriteAcksDeps)
-  const partition = { role: 'primary', isComplete: true, progressTracker: { heldOf: () => 1 } }
+  const partition = { role: 'primary', isComplete: true, progressTracker: { ackedPositionOf: () => 1 } }
   const onEnd = vi.fn()
   const write = { namespace: 'carts', key: 'k', backups: 1, backupAcks: 1, position: 1 }
   acks.begin(partition as unknown as Partition, write, 5_000, onEnd, () => {})
 
-  hearsEnough = true
+  hasMinMembers = true
   partition.isComplete = false
   acks.changed()
   expect(onEnd).not.toHaveBeenCalled()
@@ -24,11 +24,11 @@ it('a write from the smaller side of a split is confirmed only when the returned
 })
 
 it('writes that wait for a silent follower are not checked one by one, hold up no others, and move in order', () => {
-  const topology = { replicasOf: () => ['self', 'quick', 'silent'], isSuspect: () => false, hearsEnough: () => true }
+  const topology = { replicasOf: () => ['self', 'quick', 'silent'], isSuspect: () => false, hasMinMembers: () => true }
   const acks = new WriteAcks({ topology, clock: new ManualClock() } as unknown as WriteAcksDeps)
   let held = 0
-  const heldOf = vi.fn((id: string) => (id === 'quick' ? held : 0))
-  const partition = { role: 'primary', progressTracker: { heldOf } } as unknown as Partition
+  const ackedPositionOf = vi.fn((id: string) => (id === 'quick' ? held : 0))
+  const partition = { role: 'primary', progressTracker: { ackedPositionOf } } as unknown as Partition
   const ended: number[] = []
   for (let position = 1; position <= 1_000; position++) {
     const write = { namespace: 'n', key: 'k', backups: 2, backupAcks: position % 400 === 0 ? 1 : 2, position }
@@ -41,10 +41,10 @@ it('writes that wait for a silent follower are not checked one by one, hold up n
     )
   }
   held = 400
-  heldOf.mockClear()
+  ackedPositionOf.mockClear()
   acks.progressed(partition)
   expect(ended.splice(0)).toEqual([400])
-  expect(heldOf.mock.calls.length).toBeLessThan(10)
+  expect(ackedPositionOf.mock.calls.length).toBeLessThan(10)
 
   acks.progressed(Object.assign(partition, { role: 'follower' }))
   expect(ended).toHaveLength(999)

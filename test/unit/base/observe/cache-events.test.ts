@@ -21,8 +21,8 @@ beforeEach(() => {
   received = []
 })
 
-const listen = <E extends keyof CacheEventMap>(event: E, tell: (what: CacheEventMap[E]) => void) =>
-  cacheEvents.listen(event, { wants: namespace => namespace === 'n', tell })
+const listen = <E extends keyof CacheEventMap>(event: E, notify: (what: CacheEventMap[E]) => void) =>
+  cacheEvents.listen(event, { wants: namespace => namespace === 'n', notify })
 const evict = (key: string): void => cacheEvents.emit('evict', 'n', { key, reason: 'size' })
 
 describe('events of keys', () => {

@@ -32,7 +32,7 @@ function coalescerWith(answers: Partial<Topology>, primary: PendingReadDeps['pri
     partitionOf: () => 0,
     isHealthy: () => true,
     isReachable: () => true,
-    hearsEnough: () => true,
+    hasMinMembers: () => true,
     ...answers
   })
   return new ReadCoalescer(

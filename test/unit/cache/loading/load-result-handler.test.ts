@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
 import { Stats } from '../../../../lib/base/observe/stats.ts'
-import { LoadBackoffs } from '../../../../lib/cache/loading/back-off.ts'
+import { LoadBackoffs } from '../../../../lib/cache/loading/backoff.ts'
 import { refused } from '../../../../lib/cache/loading/load-result.ts'
 import { LoadResultHandler } from '../../../../lib/cache/loading/load-result-handler.ts'
 import { PendingLoad } from '../../../../lib/cache/loading/single-flight.ts'

@@ -24,12 +24,12 @@ beforeEach(() => {
   clock = new ManualClock()
   stats = new Stats()
   events = []
-  canAsk = true
+  isCoordinatorHealthy = true
   freeCalls = 0
   permitRequests = []
   declare()
   const permits = {
-    isCoordinatorHealthy: () => canAsk,
+    isCoordinatorHealthy: () => isCoordinatorHealthy,
     freeCalls: () => freeCalls,
     evenShare: () => 1,
     request: (_: CacheDefinition, answer: (answer: PermitAnswer) => void, silent: () => void) => {
@@ -177,7 +177,7 @@ describe('a gate', () => {
   it('makes an even share of the calls while the coordinator is silent or lost', async () => {
     const first = call('a')
     call('b')
-    canAsk = false
+    isCoordinatorHealthy = false
     permitRequests[0]?.silent()
     await settled()
     expect(events).toEqual(['a'])

@@ -68,7 +68,7 @@ it.each([
     })
   })
   const answers: PermitAnswer[] = []
-  permits.ask(
+  permits.request(
     cacheDefinition('c', { ttl: '1h' }),
     answer => answers.push(answer),
     () => {}
@@ -83,7 +83,7 @@ it('permits that are returned at once are handed out in a loop, so a long queue 
     if (typeof answer === 'object' && 'end' in answer) answer.end('aborted')
   }
   const held: PermitAnswer[] = []
-  permits.ask(
+  permits.request(
     definition,
     answer => held.push(answer),
     () => {}
@@ -95,7 +95,7 @@ it('permits that are returned at once are handed out in a loop, so a long queue 
       giveBack(answer)
       steps.push(`${name} ends`)
     }
-    permits.ask(definition, onAnswer, () => {})
+    permits.request(definition, onAnswer, () => {})
   }
   held.forEach(giveBack)
   expect(steps).toEqual(['first begins', 'first ends', 'second begins', 'second ends'])

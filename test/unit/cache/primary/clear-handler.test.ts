@@ -33,7 +33,7 @@ it('a clear deletes a value that was touched meanwhile, unless it was since repl
       viewHash: () => 1
     }),
     primary: fake({ derived, removeInVersion: ({ key }) => deleted.push(key) > 0 }),
-    replicator: fake({ confirm: () => {} }),
+    replicator: fake({ awaitAcks: () => {} }),
     readLeases: fake(),
     loadBackoffs: { cleared: () => {} },
     store: fake({

@@ -11,7 +11,7 @@ it.each([
   ['reports nothing if the member has left meanwhile', true, 0]
 ])('a round of discovery %s', async (_, leaves, reports) => {
   const clock = new ManualClock()
-  const onRoundOver = vi.fn()
+  const onRoundCompleted = vi.fn()
   let answer = (_addresses: string[]): void => {}
   const found = new Promise<string[]>(resolve => {
     answer = resolve
@@ -27,7 +27,7 @@ it.each([
       others: () => 1,
       isOther: () => true,
       isKnown: () => true,
-      onRoundOver
+      onRoundCompleted
     })
   )
   await discovery.start([])
@@ -35,5 +35,5 @@ it.each([
   answer([])
   await turn()
   clock.endTurn()
-  expect(onRoundOver).toHaveBeenCalledTimes(reports)
+  expect(onRoundCompleted).toHaveBeenCalledTimes(reports)
 })

@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import { drawOf, weigh } from '../../../../lib/cluster/placement/rendezvous.ts'
 
-describe('throwDie', () => {
+describe('drawOf', () => {
   it('is an unsigned integer that never changes, because members of different releases must agree', () => {
     expect([drawOf(0, 0, 0), drawOf(1, 2, 3), drawOf(0xffffffff, 0xffffffff, 16_383)]).toEqual([
       3_144_930_883, 186_559_445, 519_636_469

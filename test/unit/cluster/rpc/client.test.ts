@@ -8,12 +8,12 @@ import { ManualClock } from './manual-clock.ts'
 import { ManualTransport } from './manual-transport.ts'
 import { READ } from './read-request.ts'
 
-function setup(heardAtMs = () => Number.NEGATIVE_INFINITY) {
+function setup(lastReceivedAtMs = () => Number.NEGATIVE_INFINITY) {
   const clock = new ManualClock()
   const transport = new ManualTransport()
   const stats = new Stats()
   const outbox = new Outbox({ transport, clock, stats, meshClock: { now: () => 1 } })
-  const client = new RpcClient({ tracing: noTracing, clock, outbox, stats, heardAtMs })
+  const client = new RpcClient({ tracing: noTracing, clock, outbox, stats, lastReceivedAtMs })
   outbox.open('peer', { type: 'waiting' })
   const ask = (terms: RpcOptions = { timeoutMs: 100 }) => client.request('peer', READ, terms)
   return { clock, transport, stats, outbox, client, ask }

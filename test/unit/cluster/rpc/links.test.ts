@@ -50,8 +50,8 @@ function setup(region = '') {
     said.push(`request of ${peer}`)
     return undefined
   })
-  const heardAtMs = (peer: string): number => links.lastReceivedAtMs(peer)
-  const client = new RpcClient({ tracing: noTracing, clock, outbox, stats, heardAtMs })
+  const lastReceivedAtMs = (peer: string): number => links.lastReceivedAtMs(peer)
+  const client = new RpcClient({ tracing: noTracing, clock, outbox, stats, lastReceivedAtMs })
   const links = new Links({
     transport,
     clock,
