@@ -9,7 +9,7 @@ import { expect, it, onTestFinished } from 'vitest'
 import { createMesh } from '../../lib/index.ts'
 import { serveMemcached } from '../../lib/integrations/memcached.ts'
 import { Dice } from '../property/fuzz/dice.ts'
-import { until } from './processes.ts'
+import { isListening, until } from './processes.ts'
 
 const PROGRAM = '/usr/bin/memcached'
 const KEYS = ['a', 'b', 'c', '\xc3\xa4', '\xff', 'k'.repeat(250), 'k'.repeat(251)]
@@ -91,7 +91,7 @@ it('serveMemcached gives the replies of Memcached', async ({ skip }) => {
     await server.close()
     await mesh.leave()
   })
-  await until('memcached listens', () => existsSync(realPath))
+  await until('memcached listens', () => isListening(realPath))
   const real = new Client(realPath)
   const own = new Client(path)
   const dice = new Dice('memcached')

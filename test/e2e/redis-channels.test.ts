@@ -9,7 +9,7 @@ import { Redis } from 'ioredis'
 import { expect, it, onTestFinished } from 'vitest'
 import { createMesh, local } from '../../lib/index.ts'
 import { serveRedis } from '../../lib/integrations/redis.ts'
-import { until } from './processes.ts'
+import { isListening, until } from './processes.ts'
 
 const PROGRAM = '/usr/bin/redis-server'
 const LONG = { tags: ['long'] }
@@ -29,7 +29,7 @@ const newPath = (): string => join(newFolder(), 'redis.sock')
 async function started(program: string, args: string[], path: string): Promise<ChildProcess> {
   const child = spawn(program, args, { stdio: ['pipe', 'pipe', 'inherit'] })
   onTestFinished(() => void child.kill('SIGKILL'))
-  await until('the server listens', () => existsSync(path))
+  await until('the server listens', () => isListening(path))
   return child
 }
 

@@ -11,7 +11,7 @@ import { expect, it, onTestFinished } from 'vitest'
 import { createMesh } from '../../lib/index.ts'
 import { serveRedis } from '../../lib/integrations/redis.ts'
 import { Dice } from '../property/fuzz/dice.ts'
-import { until } from './processes.ts'
+import { isListening, until } from './processes.ts'
 import { RedisClient } from './redis-client.ts'
 import { type Difference, differenceOf, isKnown, type Line, randomLine } from './redis-lines.ts'
 
@@ -94,7 +94,7 @@ async function realServer(path: string): Promise<RedisClient> {
     child.kill()
     await once(child, 'exit')
   })
-  await until('redis-server listens', () => existsSync(path))
+  await until('redis-server listens', () => isListening(path))
   return new RedisClient(path)
 }
 

@@ -13,7 +13,7 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { io, type Socket } from 'socket.io-client'
 import { afterAll, beforeAll, expect, it } from 'vitest'
-import { EVENT_MS_MAX, plainEnv, until } from '../processes.ts'
+import { EVENT_MS_MAX, isListening, plainEnv, until } from '../processes.ts'
 import { Consumer } from './packed.ts'
 
 const REDIS_SERVER = '/usr/bin/redis-server'
@@ -208,7 +208,7 @@ class Deployment {
   async startRedis(): Promise<string> {
     const path = join(this.#dir, 'redis.sock')
     this.#children.push(spawn(REDIS_SERVER, ['--port', '0', '--unixsocket', path, '--save', ''], { stdio: 'ignore' }))
-    await until('redis-server listens', () => existsSync(path))
+    await until('redis-server listens', () => isListening(path))
     return path
   }
 
