@@ -233,7 +233,7 @@ export class LogFetcher {
     }
     client.transfer(peer, request, reply => {
       if (this.#isStopped) return
-      if (reply instanceof CallFailed || reply.type === 'overloaded') return this.#handleFailure(fetch, reply, end)
+      if (reply instanceof CallFailed || reply.type === 'overloaded') return this.#retryLater(fetch, end)
       end()
       if (reply.type === 'fetched') this.#handlePage(fetch, reply)
       else if (this.#isCurrent(fetch)) this.#deps.onContested(partition, peer)
@@ -247,10 +247,11 @@ export class LogFetcher {
     return partition.promised.stamp === stamp && (other.phase === 'copying' || other.phase === 'merging')
   }
 
-  /** Retries after a pause. The fetch keeps its slot meanwhile, so a busy member receives few requests. */
-  #handleFailure(fetch: Fetch, failure: CallFailed | MessageOf<'overloaded'>, end: () => void): void {
-    // After a lost link, the partition requests the member's state again, and starts a new fetch.
-    if (failure.type === 'lost') return end()
+  /**
+   * The fetch keeps its slot during the pause, so a busy member receives few requests. If the link was lost, the partition
+   * starts over with that member, and the retry is dropped because it is no longer current.
+   */
+  #retryLater(fetch: Fetch, end: () => void): void {
     this.#deps.clock.after(RETRY_MS, () => {
       end()
       this.#enqueue(fetch)
