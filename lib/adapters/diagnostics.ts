@@ -2,7 +2,7 @@
  * Publishes traces on Node's tracing channels `cachemesh.get`, `cachemesh.load` and so on. Each has the usual events
  * `start`, `end`, `asyncStart`, `asyncEnd` and `error`.
  *
- * `tracePromise` is not used, because it would put the result, a cached value, into the context.
+ * Node's tracePromise is not used, because it would put the result, a cached value, into the context.
  */
 import { tracingChannel } from 'node:diagnostics_channel'
 import { directly, type TraceChannel, type TraceContext, tracingOf, type Within } from '../base/ports/tracing.ts'

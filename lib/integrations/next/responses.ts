@@ -1,5 +1,5 @@
 /**
- * Implements Next's `cacheHandler`, the cache for pages, route handlers, `fetch` and images. Next creates an instance
+ * Implements Next's cache handler, the cache for pages, route handlers, `fetch` and images. Next creates an instance
  * for each request.
  */
 import type { LoadContext } from '../../index.ts'

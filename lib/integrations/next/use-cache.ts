@@ -1,5 +1,5 @@
 /**
- * Implements Next's `cacheHandlers`, the cache for `use cache`. The result of a function or component that one process
+ * Implements Next's cache handler for `use cache`. The result of a function or component that one process
  * has rendered is available to all of them.
  */
 import { shortKey } from '../shared/short-key.ts'

@@ -38,6 +38,7 @@ declare global {
     bestsellerIds(): Promise<string[]>
     price(id: string, currency: string): Promise<number>
     saveProduct(product: Partial<Product>): Promise<Product>
+    search(query: { text: string; page?: number }): Promise<Product[]>
     query(sql: string, values?: unknown[]): Promise<unknown>
   }
   function render(url: string, signal?: AbortSignal): Promise<string>

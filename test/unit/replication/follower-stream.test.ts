@@ -27,7 +27,7 @@ function openStream(clock = new ManualClock()): Open {
     clock,
     timeoutMs: 1_000,
     stats: {},
-    rateLimiter: { waitMs: () => 0, chunkBytes: 0.5, took: () => {} },
+    rateLimiter: { waitMs: () => 0, chunkBytes: 0.5, consume: () => {} },
     sentTombstones: { unsentTo: () => ({ tombstones: [], laid: 0 }), sent: () => {}, merge: () => {} },
     isAwaited: () => isAwaited,
     copyDelayMs: () => 0,
