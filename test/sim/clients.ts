@@ -258,7 +258,11 @@ export class Clients {
     const askedMs = this.#cluster.now
     this.#calls.run({ kind: 'getOrSet', cache: 'loaded', key, member }, async () => {
       const [value, source] = withSource(this.#cacheOf(member, 'loaded'), handle =>
-        handle.getOrSet(key, ({ signal }) => this.#origin.load(key, member, signal, askedMs), this.#callerOptions())
+        handle.getOrSet(
+          key,
+          ({ signal }) => this.#origin.load(key, member, signal, { isLeased: true, askedMs }),
+          this.#callerOptions()
+        )
       )
       return { value: await value, ...source }
     })

@@ -48,14 +48,18 @@ export class Origin {
     return row
   }
 
-  /** `leaseAskedMs` is the time at which a caller with its own loader has asked. */
-  async load(key: string, member: number, signal: AbortSignal, leaseAskedMs?: number): Promise<number> {
+  async load(
+    key: string,
+    member: number,
+    signal: AbortSignal,
+    { isLeased, askedMs }: Pick<OriginCall, 'isLeased' | 'askedMs'>
+  ): Promise<number> {
     const call: OriginCall = {
       number: ++this.calls,
       key,
       member,
-      isLeased: leaseAskedMs !== undefined,
-      askedMs: leaseAskedMs ?? this.#hooks.now(),
+      isLeased,
+      askedMs,
       beganMs: this.#hooks.now(),
       endedMs: Number.POSITIVE_INFINITY,
       ok: false,

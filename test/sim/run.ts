@@ -4,10 +4,13 @@
  * The seed also chooses the kinds of faults and operations, most of them with a probability of one half. A run with
  * only crashes and deletes finds other bugs than a run with a little of everything.
  */
+
 import type { Member } from '../../lib/api/member.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
+import { encodeKey } from '../../lib/base/codec/keys.ts'
 import type { Random } from '../../lib/base/ports/runtime.ts'
 import { MemberTable } from '../../lib/cluster/membership/member-table.ts'
+import { namespaceOf } from '../../lib/cluster/topology/cache-definition.ts'
 import type { LocalMember } from '../../lib/member/local-member.ts'
 import type { Store } from '../../lib/store/store.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
@@ -322,7 +325,10 @@ class Simulation {
     declareCaches(mesh, this.#knobs, (key, signal) => {
       // Promises of a dead process may still resolve, but the process calls no origin any more.
       const isDead = this.#cluster.meshes[index] !== mesh || !this.#cluster.isAlive(index)
-      return isDead ? new Promise(() => {}) : this.#origin.load(key, index, signal)
+      if (isDead) return new Promise(() => {})
+      const { topology } = this.#cluster.partsOf(index)
+      const isLeased = topology.primaryOfKey(namespaceOf('loaded', 1), encodeKey(key, 'loaded')) !== mesh.id
+      return this.#origin.load(key, index, signal, { isLeased, askedMs: this.#cluster.now })
     })
     if (this.#knobs.shop) declareShop(mesh, this.#knobs, ms => this.#cluster.sleep(ms))
     this.#ledger?.declare(mesh, this.#knobs.backups)

@@ -96,7 +96,7 @@ export interface OriginCall {
   readonly member: number
   /** The result. It is known when the call completes. */
   row?: number
-  /** The loader of a caller runs, so nobody aborts it. */
+  /** A caller runs the loader in place of the primary, so nobody aborts it. */
   readonly isLeased: boolean
   /** The time of the request. With a lease, the caller asked before it got the lease. */
   readonly askedMs: number

@@ -103,14 +103,15 @@ function reportsFailuresOnce(history: MeshHistory, noticeMs: number): Checker {
 }
 
 /**
- * After a failed load, the key rests before the next one (F6). A member may load earlier if it cannot know of the
- * failure yet.
+ * After a failed load, the key rests before the next one, apart from one second attempt in another member (F6). A member
+ * may load earlier if it cannot know of the failure yet.
  */
 function backsOff(history: MeshHistory): Checker {
   const waiters = new Waiters()
   const lastCall = new Map<string, { call: OriginCall; askedMs: number }>()
   /** Loads that failed when nobody waited any more, so nobody was told. */
   const unwanted = new Set<OriginCall>()
+  const secondAttempts = new Set<OriginCall>()
   return {
     callBegan: call => waiters.began(call),
     callEnded: call => waiters.ended(call),
@@ -125,7 +126,9 @@ function backsOff(history: MeshHistory): Checker {
       const { call: before, askedMs } = last
       if (before.ok || before.aborted || unwanted.has(before) || !Number.isFinite(before.endedMs)) return
       if (call.beganMs >= before.endedMs + BACKOFF_MS || !waiters.isUnchangedSince(call.key, askedMs)) return
-      if (history.stableSinceMs() + TAKING_MS_MAX < askedMs && history.lateUntilMs() <= askedMs)
+      if (history.stableSinceMs() + TAKING_MS_MAX >= askedMs || history.lateUntilMs() > askedMs) return
+      if (call.member !== before.member && !secondAttempts.has(before)) secondAttempts.add(call)
+      else
         throw new Violation(
           'a failed key rests',
           `${call.key} failed at ${before.endedMs} and was loaded again at ${call.beganMs}`
