@@ -98,7 +98,9 @@ async function printCosts(): Promise<void> {
   for (const name of names) {
     const of = <T>(results: ReadonlyMap<string, readonly T[]>, figure: (round: T) => number): string =>
       median((results.get(name) as readonly T[]).map(figure)).toFixed(0)
-    const times = `${of(calls, each => each.remoteUs)} µs, ${of(calls, each => each.localUs ?? Number.NaN)} µs`
+    const hasLocalKeys = calls.get(name)?.[0]?.localUs !== undefined
+    const local = hasLocalKeys ? `${of(calls, each => each.localUs as number)} µs` : 'no local key'
+    const times = `${of(calls, each => each.remoteUs)} µs, ${local}`
     printLine(
       `    ${name.padEnd(28)}${times}; ${of(starts, each => each.residentMb)} MB, ${of(starts, each => each.startedMs)} ms`
     )
