@@ -15,8 +15,9 @@ const START_MS_MAX = 60_000
 /** By then the charts have something to show. */
 const FILL_MS = 25_000
 
-const demo = spawn(process.execPath, [join(ROOT, 'dist', 'commonjs', 'cli.js'), 'demo'], { stdio: ['ignore', 'pipe', 'inherit'] })
+// The browser starts first, so that no demo is left running if there is none.
 const browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? '/usr/bin/chromium' })
+const demo = spawn(process.execPath, [join(ROOT, 'dist', 'commonjs', 'cli.js'), 'demo'], { stdio: ['ignore', 'pipe', 'inherit'] })
 try {
   const page = await browser.newPage({ viewport: { width: 1280, height: 920 } })
   await page.goto(await addressOf(demo))

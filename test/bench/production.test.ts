@@ -62,8 +62,8 @@ describe('the chart', () => {
     ])
     const bars = [...svg.matchAll(/class="bar \w+".* width="(\d+)".*\n.*>([\d.]+)</g)]
     const shown = bars.map(([, width, label]) => `${label} ms: ${width}`)
-    const warm = ['0.50 ms: 12', '1.0 ms: 25', '2.0 ms: 49', '8.0 ms: 196']
-    expect(shown).toEqual([...warm, '100 ms: 98', '200 ms: 196', '25 ms: 25', '50 ms: 49'])
+    const warm = ['0.50 ms: 12', '1.0 ms: 23', '2.0 ms: 46', '8.0 ms: 184']
+    expect(shown).toEqual([...warm, '100 ms: 92', '200 ms: 184', '25 ms: 23', '50 ms: 46'])
   })
 })
 

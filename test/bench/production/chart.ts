@@ -34,7 +34,8 @@ const WIDTH = 760
 const MARGIN = 20
 const HEADER_HEIGHT = 72
 const FOOTER_HEIGHT = 26
-const BARS_LEFT = 236
+const BARS_LEFT = 260
+const NAME_WIDTH = 94
 const VALUE_WIDTH = 56
 const BAR_HEIGHT = 13
 const BAR_PITCH = 19
@@ -101,7 +102,7 @@ function drawRow(grid: Grid, row: readonly PhaseResult[], top: number): string[]
   for (const [index, { contender }] of measured.rows.entries()) {
     const className = contender === 'cachemesh' ? 'ours' : 'other'
     const y = baselineOf(index)
-    elements.push(text(BARS_LEFT - 86, y, CONTENDER_LABELS[contender as ContenderName], className))
+    elements.push(text(BARS_LEFT - NAME_WIDTH, y, CONTENDER_LABELS[contender as ContenderName], className))
     for (const result of row) {
       const ms = latenciesMs(result.measured)[index] as number
       const x = leftOf(grid, result.roundTripMs)
