@@ -10,7 +10,7 @@ type Edit = readonly [file: string, from: string, to: string]
 
 const REPORT = `const report = reportOf(reply.json);
     const { speaks } = this.#deps.topology.recordOf(peer);
-    const greeted = speaks >= 2 && await this.#deps.client.ask(peer, { type: 'greet' }, { timeoutMs });
+    const greeted = speaks >= 2 && await this.#deps.client.request(peer, { type: 'greet' }, { timeoutMs });
     return { ...report, release: reply.release, words: greeted.words };`
 
 const PLACEMENT = `#tableOf(placed, known, members = this.view.present()) {
