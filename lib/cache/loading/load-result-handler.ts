@@ -397,7 +397,7 @@ export function backoffText({ failures, leftMs, last }: LoadBackoff): string {
   const loads = failures === 1 ? 'The last load of this key' : `The last ${failures} loads of this key`
   const reason = last.code === 'ERR_MESH_LOAD' ? decodeFailure(last.failure).message : last.failure
   const why = cutText(reason.replaceAll('\n', ' '), 500)
-  const message = `${loads} failed (${why}), so no member loads it for ${Math.ceil(leftMs)} ms. Try again then. With staleIfError, callers get the old value meanwhile.`
+  const message = `${loads} failed (${why}), so the key is in backoff for ${Math.ceil(leftMs)} ms. Try again then. With staleIfError, callers get the old value meanwhile.`
   // `loadErrorOf` decodes the second line into the `cause` of the error.
   return last.code === 'ERR_MESH_LOAD' ? `${message}\n${last.failure}` : message
 }

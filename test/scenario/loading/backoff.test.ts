@@ -43,7 +43,7 @@ describe('a key whose load has failed', () => {
         retryable: true,
         cause: { message: 'down', code: 'E_DOWN' }
       })
-      expect(error.message).toMatch(/The last 2 loads of this key failed \(down\), so no member loads it for \d+ ms/)
+      expect(error.message).toMatch(/The last 2 loads of this key failed \(down\), so the key is in backoff for \d+ ms/)
     }
     expect(origin.calls).toHaveLength(2)
     expect(mesh(t, 0).stats().loadsBackedOffTotal).toBeGreaterThanOrEqual(3)
