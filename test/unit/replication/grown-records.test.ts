@@ -23,7 +23,7 @@ function recordOf(stamp: number, bytes: Uint8Array): StoredRecord {
 function partOf(record: StoredRecord, start?: Part['start']): Part {
   const rest = { partition: 7, epoch: { stamp: 1, member: 'a' }, digests: undefined, evicted: [], position: 1 }
   const entries = [{ position: 1, record, writes: [] }]
-  return { ...rest, start, entries, isComplete: true, stamp: 1, purged: undefined }
+  return { ...rest, start, entries, isComplete: true, awaitedRank: 1, stamp: 1, purged: undefined }
 }
 
 const has = (record?: StoredRecord) => ({ record: () => record })

@@ -144,7 +144,7 @@ test('a backup gets the ids of the writes behind its last complete part only', (
 test('a second backup that becomes the first one says what it lacks, until it has all of it', () => {
   const backup = partitionAt('b', emptyLog(), ['a', 'c', 'b'])
   const history = [{ ...EPOCH, from: 0, lacksBelow: 0 }]
-  const part = { partition: 0, epoch: EPOCH, digests: undefined, evicted: [], entries: [], stamp: 1 }
+  const part = { partition: 0, epoch: EPOCH, digests: undefined, evicted: [], entries: [], awaitedRank: 1, stamp: 1 }
   const rest = { ...part, start: undefined, purged: undefined }
   const depthAfter = (change: Partial<Part>): number => {
     backup.followed({ ...rest, position: 12, isComplete: true, ...change })
@@ -278,7 +278,7 @@ test('a previous primary begins anew as a backup if it has evicted a record sinc
 
   const start = { fork: 1, depth: 1, history: [...partition.log.history, { ...epoch, from: 1, lacksBelow: 0 }] }
   const nothing = { digests: undefined, evicted: [], entries: [], purged: undefined }
-  const part = { partition: 0, epoch, start, ...nothing, position: 1, isComplete: true, stamp: 1 }
+  const part = { partition: 0, epoch, start, ...nothing, position: 1, isComplete: true, awaitedRank: 1, stamp: 1 }
   expect([partition.followed(part), partition.log.upTo]).toEqual(['behind', 0])
 })
 
@@ -288,7 +288,17 @@ test('a half copy that takes over goes on behind the purges of its primary, so t
   const epoch = { stamp: 2, member: 'c', apartFrom: 0 }
   const start = { fork: 0, depth: 1, history: [{ ...epoch, from: 0, lacksBelow: 0 }] }
   const entries = [{ position: 1, record: log.recordOf('k', ['w']), writes: [] }]
-  const part = { partition: 0, epoch, start, digests: undefined, evicted: [], entries, position: 1, stamp: 1 }
+  const part = {
+    partition: 0,
+    epoch,
+    start,
+    digests: undefined,
+    evicted: [],
+    entries,
+    position: 1,
+    awaitedRank: 1,
+    stamp: 1
+  }
   partition.followed({ ...part, isComplete: false, purged: { ...NOTHING_PURGED, position: 50, stamp: 2 } })
   partition.take({ ...EPOCH, stamp: 9 }, [])
   expect(partition.progressTracker.partFor('b', 9)).toMatchObject({ position: 50, purged: { position: 50 } })
@@ -309,7 +319,16 @@ test('a backup gets digests if the primary begins with a log that has purged a r
 test('a backup that still catches up counts an expired record only when a complete part has reached it', () => {
   const backup = partitionAt('b', emptyLog())
   const start = { fork: 0, depth: 1, history: [{ ...EPOCH, from: 0, lacksBelow: 0 }] }
-  const part = { partition: 0, epoch: EPOCH, digests: undefined, evicted: [], entries: [], stamp: 1, purged: undefined }
+  const part = {
+    partition: 0,
+    epoch: EPOCH,
+    digests: undefined,
+    evicted: [],
+    entries: [],
+    awaitedRank: 1,
+    stamp: 1,
+    purged: undefined
+  }
   backup.followed({ ...part, start, position: 5, isComplete: true })
   backup.followed({ ...part, start: undefined, position: 9, isComplete: false })
   for (const position of [5, 9]) backup.recordPurged(position, { backups: 1, namespace: 'n', stamp: position })
