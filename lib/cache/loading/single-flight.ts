@@ -54,6 +54,8 @@ export class PendingLoad {
   stamp = 0
   /** The member that runs the loader. Undefined if this member runs it. */
   holder: PeerId | undefined
+  /** The lease is held for a `refresh`, which may have joined a load that began for another reason. */
+  isLeasedToRefresh = false
   /** True for a background refresh, which continues without waiters. */
   background = false
   /** True once the value has been requested from outside the mesh. A load does that at most once. */
@@ -144,6 +146,7 @@ export class SingleFlight {
     this.#leasedLoads.delete(load.stamp)
     load.stamp = stamp
     load.holder = holder
+    load.isLeasedToRefresh = false
     load.setAwaited = doNothing
     this.#leasedLoads.set(stamp, load)
   }

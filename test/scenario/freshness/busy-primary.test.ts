@@ -144,6 +144,20 @@ describe.each([
   })
 })
 
+it('a refresh waits for the backup if it takes over the failed load of a miss', async () => {
+  const { t, key, origin, cacheOf } = await startMesh(13_620)
+  const fail = () => t.sleep('50ms').then(() => Promise.reject(new Error('The first loader fails.')))
+  const miss = watch(t, cacheOf(BACKUP).getOrSet(key, fail))
+  await t.run('10ms')
+  origin.onLoad = () => t.pause(BACKUP)
+  const refreshed = watch(t, cacheOf(READER).refresh(key))
+  await t.run('1s')
+  expect([origin.loads, refreshed.state]).toEqual([1, 'pending'])
+  t.resume(BACKUP)
+  expect(await t.until(refreshed.promise, '100ms')).toBe('old')
+  expect(miss.state).toBe('rejected')
+})
+
 it('a refresh fails if its backup is reachable, but does not get the value in time', async () => {
   const { t, key, origin, cacheOf } = await withOldValue(12_910)
   origin.row = 'x'.repeat(200_000)
