@@ -1,9 +1,15 @@
-/** A join or a leave voids only the near copies of moved partitions. `revalidation.test.ts` shows how they return. */
+/**
+ * A join or a leave voids only the near copies of moved partitions, and writes wait for that (near-cache.md N4).
+ * `revalidation.test.ts` shows how the copies return.
+ */
 import { describe, expect, it } from 'vitest'
+import type { Cache } from '../../../lib/api/cache.ts'
 import { READ_LEASE_MS_MAX } from '../../../lib/cache/near-cache/read-lease-manager.ts'
 import { Revalidator } from '../../../lib/cache/near-cache/revalidator.ts'
 import type { Cluster } from '../../../lib/testing.ts'
+import { keysHeldBy } from '../../support/copied.ts'
 import { spyOnMessages } from '../../support/messages.ts'
+import { untilTableChanges, withoutMember } from '../../support/moves.ts'
 import { hold } from '../../support/near.ts'
 import { plant } from '../../support/plant.ts'
 import {
@@ -115,3 +121,45 @@ it('a holder that was declared dead is told to drop all copies, for the same rea
   await t.run('5s')
   expect(sent.map(({ message }) => message)).toContainEqual(expect.objectContaining({ change: { type: 'dropAll' } }))
 })
+
+describe.each(['joins', 'leaves'])(
+  'while a member %s, and a holder has not yet learned that its key has moved',
+  event => {
+    const [MOVER, WRITER] = [0, 1]
+
+    /** The holder's event loop blocks when the key moves. */
+    async function moveKey(seed: number) {
+      const t = await withProducts(5, seed, {}, { options })
+      const [key] = keysHeldBy(t, 1, MOVER, 2) as [string]
+      await t.until(products(t, WRITER).set(key, 'v1'))
+      if (event === 'joins') await withoutMember(t, MOVER)
+      await hold(t, READER, key)
+      if (event === 'joins') t.restart(MOVER)
+      else void mesh(t, MOVER).leave()
+      await untilTableChanges(t, MOVER, () => t.pause(READER))
+      await t.run('20ms')
+      return { t, key }
+    }
+
+    it.each<[string, (cache: Cache<unknown>, key: string) => Promise<unknown>]>([
+      ['a `set`', (cache, key) => cache.set(key, 'v2')],
+      ['a `delete`', (cache, key) => cache.delete(key)],
+      ['a `clear`', cache => cache.clear()],
+      ['a soft `clear`', cache => cache.clear({ soft: true })]
+    ])('%s waits for that holder', async (_, change) => {
+      const { t, key } = await moveKey(13_610)
+      const changed = watch(t, change(products(t, WRITER), key))
+      await t.run('400ms')
+      expect(changed.state).toBe('pending')
+      t.resume(READER)
+      await t.until(changed.promise, '1s')
+      expect(products(t, READER).peek(key)).not.toBe('v1')
+    })
+
+    it('a holder that hangs delays a write by one lease at most, and the reads of others not at all', async () => {
+      const { t, key } = await moveKey(13_611)
+      expect(await t.until(products(t, WRITER).get(key), '50ms')).toBe('v1')
+      await t.until(products(t, WRITER).set(key, 'v2'), READ_LEASE_MS_MAX)
+    })
+  }
+)

@@ -1,8 +1,10 @@
 /** Void near copies answer again once their primary has compared their versions (near-cache.md N7). */
 import { describe, expect, it } from 'vitest'
 import type { Cache } from '../../../lib/api/cache.ts'
+import type { LocalMember } from '../../../lib/member/local-member.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { spyOnMessages } from '../../support/messages.ts'
+import { runUntil } from '../../support/moves.ts'
 import { keysOf, mesh, products, times, weighing, withProducts } from '../../support/scenario.ts'
 
 const [PRIMARY, WRITER, READER] = [0, 1, 3]
@@ -88,4 +90,15 @@ it('a mesh without faults sends no revalidation', async () => {
   const sent = spyOnMessages(t, READER)
   await t.run('10s')
   expect(sent.filter(({ message }) => message.type === 'revalidate')).toEqual([])
+})
+
+it('a copy stays if the reply to its revalidation is overtaken', async () => {
+  const t = await withCopies(13_304)
+  const sent = spyOnMessages(t, READER)
+  t.disconnect(READER, PRIMARY)
+  await runUntil(t, () => sent.some(({ message }) => message.type === 'revalidate'))
+  // The holder voids all copies, so it cannot tell whether the reply has missed a change.
+  ;(mesh(t, READER) as LocalMember).modules.near.dropAll()
+  await t.run('15s')
+  expect(await copiesOf(t, KEYS)).toEqual(KEYS.map(() => 'v1'))
 })
