@@ -9,7 +9,7 @@
  * the database is down. Gossip does not name its sender, so all gossip counts as one peer.
  */
 
-import type { Clock, Logger } from '../ports/runtime.ts'
+import { type Clock, isDebugEnabled, type Logger } from '../ports/runtime.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { printable } from '../printable.ts'
 import { fieldOf, isObject } from '../thrown.ts'
@@ -81,6 +81,7 @@ function kindOf(err: unknown): string {
  */
 export function memberLog(log: Logger, onWarning: (warning: { code: string; message: string }) => void): Logger {
   return {
+    isLevelEnabled: () => isDebugEnabled(log),
     debug: (o, message) => log.debug(o, printable(message)),
     info: (o, message) => log.info(o, printable(message)),
     error: (o, message) => log.error(o, printable(message)),

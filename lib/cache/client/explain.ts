@@ -23,6 +23,8 @@ import { requestWithRetry } from './request-with-retry.ts'
 
 /** The state of a key, as its primary knows it. All times are comparable with `Date.now()` of the primary. */
 export interface Explanation {
+  /** The number of the key's partition, as the debug lines of replication list it. */
+  readonly partition: number
   /** The primary of the key. */
   readonly primary: string
   /** The primary, then the backups of the key. Only the primary if `entry.withoutBackup` is true. */
@@ -68,7 +70,7 @@ export interface Explanation {
 }
 
 /** The part of an explanation that the primary reports. */
-type PrimaryReport = Omit<Explanation, 'primary' | 'replicas' | 'relay'>
+type PrimaryReport = Omit<Explanation, 'partition' | 'primary' | 'replicas' | 'relay'>
 
 const EVENTS_MAX = 24
 
@@ -109,7 +111,14 @@ export class Explainer {
     const replicas = topology.replicasOf(partition, known.entry?.withoutBackup ? 0 : definition.backups)
     // A primary without a loader never requests a permit, so only this member may have seen the breaker open.
     const retryAfterMs = Math.max(known.origin.retryAfterMs, gates.state(definition.namespace).retryAfterMs)
-    return { ...known, origin: { ...known.origin, retryAfterMs }, primary, replicas, relay: topology.relayOf(primary) }
+    return {
+      ...known,
+      origin: { ...known.origin, retryAfterMs },
+      partition,
+      primary,
+      replicas,
+      relay: topology.relayOf(primary)
+    }
   }
 
   /** The answer of this member as primary of the key. */

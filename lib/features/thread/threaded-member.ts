@@ -15,6 +15,7 @@ import type { MeshSettings } from '../../api/mesh-options.ts'
 import { unlessAborted, waitUntil } from '../../base/async.ts'
 import type { LeaveResult, Rebalanced } from '../../base/observe/stats.ts'
 import type { DiscoverySource, Remake } from '../../base/ports/discovery.ts'
+import { isDebugEnabled } from '../../base/ports/runtime.ts'
 import type { Thread } from '../../base/ports/thread.ts'
 import type { Address, PeerId } from '../../base/ports/transport.ts'
 import { errorText } from '../../base/thrown.ts'
@@ -52,6 +53,8 @@ export type ThreadAnswers = {
     readonly application: readonly Address[]
     readonly named: readonly Address[]
     readonly mailbox: Mailbox
+    /** The application's logger accepts debug lines. */
+    readonly logsDebug: boolean
   }): Promise<PeerId>
   join(options: undefined): Promise<Health>
   ready(options: ReadyOptions): Promise<void>
@@ -65,7 +68,7 @@ export interface ThreadMessage {
   readonly storeBytes?: number
   /** The mailbox has new messages. */
   readonly hasMail?: boolean
-  readonly line?: { readonly level: 'warn' | 'error'; readonly fields: object; readonly message: string }
+  readonly line?: { readonly level: 'debug' | 'warn' | 'error'; readonly fields: object; readonly message: string }
 }
 
 export class ThreadedMember extends LocalMember {
@@ -110,7 +113,8 @@ export class ThreadedMember extends LocalMember {
       regions,
       application,
       named,
-      mailbox
+      mailbox,
+      logsDebug: isDebugEnabled(this.modules.log)
     })
     this.#threadHealth = await this.#thread.request('join', undefined)
     this.#checkLater()

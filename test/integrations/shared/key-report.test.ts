@@ -5,6 +5,7 @@ import { keyOf, keyReportOf } from '../../../lib/integrations/shared/key-report.
 const NOW = 1_000_000
 const NAMES = new Map(Object.entries({ id1: 'web[1]', id2: 'web[2]' }))
 const NOTHING: Explanation = {
+  partition: 0,
   primary: 'id1',
   replicas: ['id1', 'id2'],
   entry: undefined,

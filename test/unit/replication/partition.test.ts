@@ -26,7 +26,8 @@ function partitionAt(self: string, log: ModelLog, replicas = ['a', 'b'], follow 
     fetch: () => {},
     follow,
     progressed: () => {},
-    confirmed: () => {}
+    confirmed: () => {},
+    transitioned: () => {}
   })
 }
 
