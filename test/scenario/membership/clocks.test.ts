@@ -403,14 +403,18 @@ describe('a process that has run apart, with a wrong clock', () => {
   })
 })
 
-it('a mesh that is ahead of all its wall clocks loses that lead with time', async () => {
-  const t = await formed(3, { seed: 5_260, start })
-  for (const process of processes.values()) process.wallSkewMs -= MINUTE_MS
-  const leadMs = (): number => t.partsOf(0).meshClock.now() - t.now
-  const beforeMs = leadMs()
-  await t.world.run(100_000)
-  expect(beforeMs - leadMs()).toBeCloseTo(10, 0)
-})
+it.each([5_260, 910_005_260])(
+  'a mesh that is ahead of all its wall clocks loses that lead with time (seed %i)',
+  async seed => {
+    const t = await formed(3, { seed, start })
+    for (const process of processes.values()) process.wallSkewMs -= MINUTE_MS
+    // Only the highest clock loses all of it. The others lag by a network delay, and catch up when a frame is faster.
+    const leadMs = (): number => Math.max(...times(3, member => t.partsOf(member).meshClock.now())) - t.now
+    const beforeMs = leadMs()
+    await t.world.run(100_000)
+    expect(beforeMs - leadMs()).toBeCloseTo(10, 1)
+  }
+)
 
 it.each([undefined, 'cache'])(
   'a member that began alone with a later clock keeps and clears values (persist: %s)',
