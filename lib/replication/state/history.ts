@@ -61,6 +61,10 @@ export function lastEpoch(history: History): Epoch {
   return history.at(-1) ?? NO_EPOCH
 }
 
+export function isAscending(history: History): boolean {
+  return history.every(({ from }, index) => from > (history[index - 1]?.from ?? -1))
+}
+
 /** The epochs that this log has advanced into. The others have made no change that it contains. */
 export function reached({ history, upTo }: LogLineage): History {
   return history.filter(({ from }) => from < upTo)
