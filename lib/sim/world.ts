@@ -21,6 +21,8 @@ const RANDOM_SALT = saltOf('simulated chance')
 const START_MS = 10_000
 /** The wall time when the simulation begins. Any fixed day will do. */
 const WALL_START_MS = 1_800_000_000_000
+/** The real clock reads the sockets before it runs a timer that is this late (`adapters/node-runtime.ts`). */
+const LATE_MS = 50
 
 interface ScheduledEvent {
   /** Must not change while the event is in the queue. */
@@ -100,11 +102,25 @@ export class World {
       monotonic,
       wall: () => WALL_START_MS + bornMs + monotonic() + this.#sleptMs + process.wallSkewMs,
       cpuMs: () => process.cpuMs,
-      after: (ms, fn) => this.after(Math.max(ms, 0.001), process, fn, true),
+      after: (ms, fn) => this.#setTimer(process, monotonic, Math.max(ms, 0.001), fn),
       defer: fn => {
         this.after(0, process, fn)
       }
     }
+  }
+
+  /**
+   * A late timer runs after the frames that have arrived meanwhile. A frame takes two events, its arrival and its
+   * delivery, so the timer is deferred twice.
+   */
+  #setTimer(process: Process, monotonic: () => number, ms: number, fn: () => void): Cancel {
+    const lateFromMs = monotonic() + ms + LATE_MS
+    const defer = (next: () => void): void => {
+      cancel = this.after(0, process, next)
+    }
+    const onDue = (): void => (monotonic() < lateFromMs ? fn() : defer(() => defer(fn)))
+    let cancel = this.after(ms, process, onDue, true)
+    return () => cancel()
   }
 
   /** Runs the simulation for this time. */
@@ -241,7 +257,7 @@ export class World {
     return true
   }
 
-  /** Runs a turn of a slow process. Timers run before other events, as in Node. */
+  /** Runs a turn of a slow process. Timers run before other events, as in Node, unless they are late. */
   #turn(process: Process): void {
     if (process.paused) return
     process.lastTurnMs = this.#awakeMs

@@ -19,6 +19,26 @@ describe('the simulated world', () => {
     expect(happened).toEqual(['other timer'])
   })
 
+  it('runs a timer that is 50 ms late after the frames that have arrived meanwhile, unless one cancels it', async () => {
+    const world = new World(turn)
+    const process = new Process('p', 0)
+    const clock = world.clockOf(process)
+    const happened: string[] = []
+    clock.after(10, () => happened.push('late timer'))
+    const cancel = clock.after(20, () => happened.push('timeout'))
+    clock.after(60, () => happened.push('timer'))
+    const deliver = (): void => {
+      happened.push('frame')
+      cancel()
+    }
+    world.after(70, process, () => clock.defer(deliver))
+    world.pause(process)
+    await world.run(100)
+    world.resume(process)
+    await world.run(1)
+    expect(happened).toEqual(['timer', 'frame', 'late timer'])
+  })
+
   it('lets the clocks and timers of a paused machine go on where they stopped, but not its network', async () => {
     const world = new World(turn)
     const process = new Process('one', 0)
@@ -41,7 +61,7 @@ describe('the simulated world', () => {
     expect([clock.wall() - wallMs, clock.monotonic() - monotonicMs]).toEqual([200, 200])
   })
 
-  it('delivers events to a slow process at its next turn, timers first', async () => {
+  it('delivers events to a slow process at its next turn, timers first unless they are late', async () => {
     const world = new World(turn)
     const process = new Process('one', 0)
     world.slow(process, 100)
@@ -50,8 +70,8 @@ describe('the simulated world', () => {
     const beganMs = world.nowMs
     const clock = world.clockOf(process)
     world.after(20, process, note('message'))
-    clock.after(30, note('timer'))
-    world.after(40, process, () => clock.defer(note('deferred')))
+    clock.after(60, note('timer'))
+    world.after(70, process, () => clock.defer(note('deferred')))
     clock.after(110, note('next timer'))
     await world.run(500)
     expect(happened).toEqual(['timer at 100', 'message at 100', 'deferred at 100', 'next timer at 200'])
