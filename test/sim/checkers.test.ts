@@ -8,7 +8,7 @@ import { ackedWritesSurvive } from './checkers/acked-writes.ts'
 import type { Checker, ClientCall, MeshHistory, OriginCall, StoredKey } from './checkers/checker.ts'
 import { copyingEnds } from './checkers/copying-ends.ts'
 import { deletesStay } from './checkers/deletes.ts'
-import { FreshReads } from './checkers/fresh-reads.ts'
+import { FreshReads, type Source } from './checkers/fresh-reads.ts'
 import { noStaleReads } from './checkers/freshness.ts'
 import { joinsAndLeavesLoseNothing } from './checkers/joins-and-leaves.ts'
 import { loadCheckers } from './checkers/loads.ts'
@@ -276,6 +276,8 @@ describe('the checker of stale reads', () => {
 })
 
 describe('the checker of fresh reads', () => {
+  const GET = { name: 'k', what: 'a get', source: 'other' } as const
+
   /** Value 1 is outdated by a change that resolves at 1,000 ms. */
   function afterChange() {
     const clock = { ms: 1_000 }
@@ -283,10 +285,10 @@ describe('the checker of fresh reads', () => {
     fresh.exists(1)
     const { order } = fresh.now()
     const during = fresh.now()
-    fresh.changed(['k'], 'a delete', order)
-    const readAt = (ms: number, value = 1) => {
+    fresh.changed(['k'], { what: 'a delete', order })
+    const readAt = (ms: number, value = 1, source: Source = 'near copy') => {
       clock.ms = ms
-      return () => fresh.read('k', 'a get', fresh.now(), value)
+      return () => fresh.read({ ...GET, began: fresh.now(), source }, value)
     }
     return { fresh, during, readAt }
   }
@@ -295,16 +297,39 @@ describe('the checker of fresh reads', () => {
     const { fresh, during, readAt } = afterChange()
     expect(readAt(1_000)).toThrow(/^reads are fresh/)
     expect(readAt(1_000, 2)).not.toThrow()
-    expect(() => fresh.read('k', 'a get', during, 1)).not.toThrow()
+    expect(() => fresh.read({ ...GET, began: during }, 1)).not.toThrow()
   })
 
-  it('allows a lag of one lease during a fault, and none a lease after it', () => {
+  it('allows only a near copy to lag, by one lease during a fault, and not a lease after it', () => {
     const { fresh, readAt } = afterChange()
     fresh.faultBegan()
+    expect(readAt(1_000, 1, 'other')).toThrow(/^reads are fresh/)
     expect(readAt(3_000)).not.toThrow()
     expect(readAt(3_001)).toThrow(/^a copy lags by one lease at most/)
     fresh.faultEnded()
     expect(readAt(5_001)).toThrow(/^reads are fresh/)
+  })
+
+  it('takes the result of an update to be as old as its base, but not older than the update itself', () => {
+    const { fresh, readAt } = afterChange()
+    fresh.derived(2, 1)
+    expect(readAt(1_000, 2)).toThrow(/^reads are fresh/)
+    fresh.derived(4, 3)
+    fresh.changed(['k'], { what: 'an update', order: fresh.now().order, value: 4 })
+    fresh.derived(5, 4)
+    expect(readAt(1_000, 5)).not.toThrow()
+  })
+
+  it('objects to a miss after a write, unless a removal may have followed the write', () => {
+    const { fresh } = afterChange()
+    const miss = () => fresh.missed({ ...GET, began: fresh.now() })
+    const removalResolved = fresh.removalBegan(['k'])
+    const { order } = fresh.now()
+    removalResolved()
+    fresh.changed(['k'], { what: 'a concurrent set', order, value: 2 })
+    expect(miss).not.toThrow()
+    fresh.changed(['k'], { what: 'a later set', order: fresh.now().order, value: 3 })
+    expect(miss).toThrow(/^reads are fresh/)
   })
 })
 

@@ -7,9 +7,10 @@ import { plant } from '../support/plant.ts'
 import { withSeeds } from '../support/seeds.ts'
 import { runDepartures } from './departures.ts'
 import { expectFoundIn } from './planted.ts'
+import { replayCommand } from './replay.ts'
 
 withSeeds('no call fails while members depart', { from: 3, count: 6 }, async seed => {
-  expect((await runDepartures(seed)).violation, `replay: npm run sim -- --departures --seed ${seed}`).toBeUndefined()
+  expect((await runDepartures(seed)).violation, replayCommand(seed, 'departures')).toBeUndefined()
 })
 
 it('random departures find a list of keys that gives up before a lost machine is found', {

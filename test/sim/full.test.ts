@@ -1,4 +1,5 @@
 /** @module-tag long */
+
 import { expect, it } from 'vitest'
 import { namespaceOf } from '../../lib/cluster/topology/cache-definition.ts'
 import { BackupPressure } from '../../lib/replication/backup-pressure.ts'
@@ -7,9 +8,10 @@ import { plant } from '../support/plant.ts'
 import { withSeeds } from '../support/seeds.ts'
 import { runFull } from './full.ts'
 import { expectFoundIn } from './planted.ts'
+import { replayCommand } from './replay.ts'
 
 withSeeds('a full cache costs a small one neither values nor backups', { from: 1, count: 3 }, async seed => {
-  expect((await runFull(seed)).violation, `replay: npm run sim -- --full --seed ${seed}`).toBeUndefined()
+  expect((await runFull(seed)).violation, replayCommand(seed, 'full')).toBeUndefined()
 })
 
 it('full histories find a primary that ignores a full backup', async () => {

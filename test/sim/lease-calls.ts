@@ -13,13 +13,18 @@ import { namespaceOf } from '../../lib/cluster/topology/cache-definition.ts'
 import type { Topology } from '../../lib/cluster/topology/topology.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { mesh, times } from '../support/scenario.ts'
-import { FreshReads } from './checkers/fresh-reads.ts'
+import { FreshReads, type Source } from './checkers/fresh-reads.ts'
 
-const KEYS = ['k0', 'k1', 'k2', 'k3']
+/** The keys that change. None is a prefix of another. */
+const KEYS = times(24, i => `k${String(i).padStart(2, '0')}`)
+/** This many of them are in use at a time. */
+const HOT_KEYS = 4
+/** With `coldKeys`, the share of the steps at which the key that has been in use longest is replaced. */
+const COLD_KEY_SHARE = 0.03
 /** Nobody changes these keys of `loaded`. */
 const STEADY_KEYS = ['s0', 's1', 's2', 's3']
 /** With `evictions`, these keys of `loaded` displace the others. */
-const COLD_KEYS = times(60, i => `c${i}`)
+const FILLER_KEYS = times(60, i => `c${i}`)
 /** With `tinyMemory`, a data member has room for about ten such values. */
 const EVICTED_PADDING = 'x'.repeat(1_500)
 const TAG_OF_ALL = 'all'
@@ -27,7 +32,7 @@ const LOAD_MS_MAX = 10
 /** A value that is sent to its holders, one that they must fetch, and one that takes the bulk lane. */
 const PADDINGS = ['', 'x'.repeat(10_000), 'x'.repeat(BULK_FROM_BYTES)]
 
-export const CHANGES = ['set', 'update', 'delete', 'invalidate', 'tag', 'clear', 'refresh'] as const
+export const CHANGES = ['set', 'update', 'delete', 'invalidate', 'tag', 'clear', 'refresh', 'touch'] as const
 type ChangeKind = (typeof CHANGES)[number]
 type CacheName = 'plain' | 'loaded'
 
@@ -37,15 +42,24 @@ interface Row {
 }
 
 export interface CallKnobs {
+  readonly dataMembers: number
+  /** Members of weight 0. */
+  readonly keyless: number
   /** The kinds of changes that are made. */
   readonly changes: readonly ChangeKind[]
   /** Half of the invalidations, tags and clears are soft. */
   readonly soft: boolean
   /** Some values are too large to be sent to their holders, and some take the bulk lane. */
   readonly large: boolean
-  /** Members with an odd index use another version of the caches. */
+  /** The keys in use change now and then, so calls meet keys that have no value, no copy and no holder yet. */
+  readonly coldKeys: boolean
+  /** Members with an odd index use another version of the caches, and so do their successors in a rolling deploy. */
   readonly versions: boolean
   readonly values: 'copy' | 'frozen'
+  /** Without near copies, more reads reach a primary, and are hedged to a backup. */
+  readonly near: boolean
+  /** A member without keys has room for about eight copies, and each table of holders for as many keys. */
+  readonly tinyMemory: boolean
   /**
    * The cache with a loader has no stale window, and more keys than fit into `tinyMemory`. So it loads values without a
    * backup (replication.md P10).
@@ -74,8 +88,10 @@ interface Target {
 
 export class LeaseCalls {
   readonly fresh: FreshReads
-  /** The members that make calls. */
+  /** The members that make calls, unless they are blocked. */
   readonly callers = new Set<number>()
+  /** The member whose event loop is blocked. */
+  blocked: number | undefined
   /** The open calls of each process. */
   readonly open = new Map<Mesh, number>()
   count = 0
@@ -91,6 +107,7 @@ export class LeaseCalls {
   readonly #knobs: CallKnobs
   readonly #random: Random
   readonly #judge: (call: EndedCall) => void
+  #hotKeys = KEYS.slice(0, HOT_KEYS)
   #lastId = 0
 
   /** `judge` throws if a call may not end as it did. Freshness is judged here. */
@@ -104,10 +121,17 @@ export class LeaseCalls {
 
   /** With `staleIfError`, a soft invalidation keeps the value. No load fails, so no read may return it. */
   declareCaches(member: number): void {
-    const { values, backupAcks, evictions } = this.#knobs
+    const { values, near, backupAcks, evictions } = this.#knobs
     const acks = backupAcks === undefined ? {} : { backupAcks }
     const tags = (_: Row, key: string): string[] => (KEYS.includes(key) ? [key, TAG_OF_ALL] : [])
-    const common = { ttl: '1h', version: this.#versionOf(member), values, tags, ...acks } as const
+    const common = {
+      ttl: '1h',
+      version: this.#versionOf(member),
+      values,
+      tags,
+      ...(!near && { near }),
+      ...acks
+    } as const
     const load = (key: string): Promise<Row> => this.#load(key, member)
     const staleWindow = evictions ? {} : ({ staleIfError: '1m' } as const)
     mesh(this.#t, member).cache<Row>('plain', common)
@@ -120,23 +144,38 @@ export class LeaseCalls {
     for (const member of this.callers) this.#warmVersions.add(this.#versionOf(member))
   }
 
-  /** Reads the cold keys twice, so that the cache has to load evicted values again. */
+  /** Reads the filler keys twice, so that the cache has to load evicted values again. */
   async fill(): Promise<void> {
-    for (const key of [...COLD_KEYS, ...COLD_KEYS])
+    for (const key of [...FILLER_KEYS, ...FILLER_KEYS])
       for (const member of this.callers) await this.#cacheOf({ member, cache: 'loaded' }).get(key)
   }
 
   /** Makes one change, or two reads. */
   step(changeShare: number): void {
-    const target = { member: this.#pick([...this.callers]), cache: this.#pickCache(), key: this.#pick(KEYS) }
+    const callers = this.#runningCallers()
+    if (callers.length === 0) return
+    if (this.#knobs.coldKeys && this.#random.float() < COLD_KEY_SHARE) this.#useColdKey()
+    const target = { member: this.#pick(callers), cache: this.#pickCache(), key: this.#pick(this.#hotKeys) }
     if (this.#random.float() < changeShare) return void this.#changeAmidReads(target)
     this.#read(target)
-    this.#read({ member: this.#pick([...this.callers]), cache: 'loaded', key: this.#pick([...KEYS, ...STEADY_KEYS]) })
-    if (this.#knobs.evictions) this.#read({ member: target.member, cache: 'loaded', key: this.#pick(COLD_KEYS) })
+    this.#read({ member: this.#pick(callers), cache: 'loaded', key: this.#pick([...this.#hotKeys, ...STEADY_KEYS]) })
+    if (this.#knobs.evictions) this.#read({ member: target.member, cache: 'loaded', key: this.#pick(FILLER_KEYS) })
   }
 
+  /** Does nothing if the member makes no calls at present. */
   readAll(member: number): void {
-    for (const cache of ['plain', 'loaded'] as const) for (const key of KEYS) this.#read({ member, cache, key })
+    if (!this.#runningCallers().includes(member)) return
+    for (const cache of ['plain', 'loaded'] as const)
+      for (const key of this.#hotKeys) this.#read({ member, cache, key })
+  }
+
+  #runningCallers(): number[] {
+    return [...this.callers].filter(member => member !== this.blocked)
+  }
+
+  #useColdKey(): void {
+    const next = (KEYS.indexOf(this.#hotKeys.at(-1) as string) + 1) % KEYS.length
+    this.#hotKeys = [...this.#hotKeys.slice(1), KEYS[next] as string]
   }
 
   // ── reads ──
@@ -145,7 +184,8 @@ export class LeaseCalls {
     const cache = this.#cacheOf(target)
     const { key } = target
     const roll = this.#random.float()
-    if (roll < 0.1) this.#judgeRead('getMany', target, KEYS, () => cache.getMany(KEYS))
+    const keys = this.#hotKeys
+    if (roll < 0.1) this.#judgeRead('getMany', target, keys, () => cache.getMany(keys))
     else if (roll < 0.25)
       this.#judgeRead('getOrSet', target, [key], async () => [
         await cache.getOrSet(key, () => this.#load(key, target.member))
@@ -157,10 +197,17 @@ export class LeaseCalls {
   #judgeRead(method: string, target: Target, keys: string[], read: () => Promise<(Row | undefined)[]>): void {
     void this.#call(method, 'read', target, async what => {
       const began = this.fresh.now()
-      const rows = await read()
+      const nearReads = (): number => this.#cacheOf(target).stats().reads.near
+      const nearReadsBefore = nearReads()
+      const reading = read()
+      // A near copy answers synchronously. If it answers one key of a `getMany`, that counts for all.
+      const source: Source = nearReads() > nearReadsBefore ? 'near copy' : 'other'
+      const rows = await reading
+      const mayMiss = method === 'peek' || target.cache === 'loaded' || this.#knobs.tinyMemory
       for (const [i, row] of rows.entries()) {
-        if (row === undefined) continue
-        this.fresh.read(nameOf(target.cache, this.#versionOf(target.member), keys[i] as string), what, began, row.id)
+        const name = nameOf(target.cache, this.#versionOf(target.member), keys[i] as string)
+        if (row !== undefined) this.fresh.read({ name, what, began, source }, row.id)
+        else if (!mayMiss) this.fresh.missed({ name, what, began, source })
       }
       if (this.#knobs.evictions && this.#hasNoBackup(target)) this.readsWithoutBackup++
       return rows.map(row => row?.id)
@@ -183,18 +230,19 @@ export class LeaseCalls {
 
   async #changeAmidReads(target: Target): Promise<void> {
     const count = this.#pick([1, 1, 2])
-    for (let i = 0; i < count && this.callers.has(target.member); i++) {
+    for (let i = 0; i < count && this.#runningCallers().includes(target.member); i++) {
       const kind = this.#pick(this.#knobs.changes)
       const changed: Target = kind === 'refresh' ? { ...target, cache: 'loaded' } : target
       await this.#change(kind, changed)
       this.onChanged?.(this.#primaryOf(changed))
-      for (const member of this.callers) this.#read({ ...changed, member })
+      for (const member of this.#runningCallers()) this.#read({ ...changed, member })
     }
   }
 
   #change(kind: ChangeKind, target: Target): Promise<void> {
     if (kind === 'set' || kind === 'update') return this.#write(kind, target)
     if (kind === 'refresh') return this.#refresh(target)
+    if (kind === 'touch') return this.#touch(target)
     const cache = this.#cacheOf(target)
     const { key } = target
     const soft = this.#knobs.soft && kind !== 'delete' && this.#pick([true, false])
@@ -208,25 +256,50 @@ export class LeaseCalls {
     const names = (isForAll ? KEYS : [key]).flatMap(each => [1, 2].map(version => nameOf(target.cache, version, each)))
     return this.#call(`${soft ? 'soft ' : ''}${kind}${isForAll ? ' of all' : ''}`, 'write', target, async what => {
       const { order } = this.fresh.now()
+      const removalResolved = this.fresh.removalBegan(names)
       await drop()
-      this.fresh.changed(names, what, order)
+      removalResolved()
+      this.fresh.changed(names, { what, order, sparesUpdates: soft })
     })
   }
 
   /** In a cache with a loader, a write drops the key in the other version (T8). */
   #write(kind: 'set' | 'update', target: Target): Promise<void> {
-    const cache = this.#cacheOf(target)
     const { key, member } = target
     const versions = target.cache === 'loaded' ? [1, 2] : [this.#versionOf(member)]
     const names = versions.map(version => nameOf(target.cache, version, key))
     return this.#call(kind, kind === 'set' ? 'write' : 'other', target, async what => {
-      const row = this.#newRow()
       const { order } = this.fresh.now()
-      await (kind === 'set' ? cache.set(key, row) : cache.update(key, () => row))
-      this.fresh.exists(row.id)
-      this.fresh.changed(names, what, order)
-      return row.id
+      const { id } = await (kind === 'set' ? this.#set(target) : this.#update(target))
+      this.fresh.exists(id)
+      this.fresh.changed(names, { what, order, value: id })
+      return id
     })
+  }
+
+  async #set(target: Target): Promise<Row> {
+    const row = this.#newRow()
+    await this.#cacheOf(target).set(target.key, row)
+    return row
+  }
+
+  /** Each attempt has a value of its own, because it may have another base. */
+  async #update(target: Target): Promise<Row> {
+    const updated = await this.#cacheOf(target).update(target.key, base => {
+      const row = this.#newRow()
+      if (base !== undefined) this.fresh.derived(row.id, base.id)
+      return row
+    })
+    return updated as Row
+  }
+
+  /**
+   * A touch outdates nothing, but must not bring an old value back. One that shortens the TTL can undo a running
+   * `refresh`, as documented, so a history has only one of the two.
+   */
+  #touch(target: Target): Promise<void> {
+    const ttl = this.#knobs.changes.includes('refresh') ? '2h' : this.#pick(['10m', '2h'])
+    return this.#call(`touch for ${ttl}`, 'write', target, () => this.#cacheOf(target).touch(target.key, ttl))
   }
 
   /** A refresh may join a running load. So it outdates only what was there before that load. */
@@ -235,7 +308,7 @@ export class LeaseCalls {
       const { order } = this.fresh.now()
       const { id } = await (this.#cacheOf(target) as unknown as LoadingCache<Row>).refresh(target.key)
       const name = nameOf(target.cache, this.#versionOf(target.member), target.key)
-      this.fresh.changed([name], what, Math.min(order, this.fresh.exists(id)))
+      this.fresh.changed([name], { what, order: Math.min(order, this.fresh.exists(id)), sparesUpdates: true })
       return id
     })
   }
@@ -270,7 +343,8 @@ export class LeaseCalls {
   }
 
   #versionOf(member: number): number {
-    return this.#knobs.versions ? 1 + (member % 2) : 1
+    const { versions, dataMembers, keyless } = this.#knobs
+    return versions ? 1 + ((member % (dataMembers + keyless)) % 2) : 1
   }
 
   #cacheOf({ member, cache }: Omit<Target, 'key'>): Cache<Row> {
@@ -297,40 +371,6 @@ export class LeaseCalls {
 
   #pick<const T>(list: readonly T[]): T {
     return list[this.#random.integer(list.length)] as T
-  }
-}
-
-/** The keys that have had another primary, in the table of any member, than when this object was made. */
-export class MovedKeys {
-  readonly #t: Cluster
-  readonly #keys: { readonly names: readonly string[]; readonly partition: number; readonly primary: unknown }[] = []
-  readonly #moved = new Set<string>()
-
-  constructor(t: Cluster) {
-    this.#t = t
-    const { topology } = t.partsOf(t.meshes.findIndex((_, index) => t.isAlive(index)))
-    for (const cache of ['plain', 'loaded'] as const) {
-      for (const key of KEYS) {
-        const partition = partitionOf(topology, cache, key)
-        const names = [1, 2].map(version => nameOf(cache, version, key))
-        this.#keys.push({ names, partition, primary: topology.primaryOf(partition) })
-      }
-    }
-  }
-
-  /** Call it often, because a key may move away and back. */
-  update(): void {
-    for (const [index, { state }] of this.#t.meshes.entries()) {
-      if (!this.#t.isAlive(index) || state !== 'ready') continue
-      const { topology } = this.#t.partsOf(index)
-      for (const { names, partition, primary } of this.#keys)
-        if (topology.primaryOf(partition) !== primary) for (const name of names) this.#moved.add(name)
-    }
-  }
-
-  has(name: string): boolean {
-    this.update()
-    return this.#moved.has(name)
   }
 }
 

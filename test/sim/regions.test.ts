@@ -8,9 +8,10 @@ import { plant } from '../support/plant.ts'
 import { withSeeds } from '../support/seeds.ts'
 import { expectFoundIn } from './planted.ts'
 import { type RegionKnobs, runRegions } from './regions.ts'
+import { replayCommand } from './replay.ts'
 
 async function expectNoViolation(seed: number): Promise<void> {
-  expect((await runRegions(seed)).violation, `replay: npm run sim -- --regions --seed ${seed}`).toBeUndefined()
+  expect((await runRegions(seed)).violation, replayCommand(seed, 'regions')).toBeUndefined()
 }
 
 describe('regions', () => {

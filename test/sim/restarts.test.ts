@@ -4,13 +4,14 @@ import { PurgeMarks } from '../../lib/replication/state/purge-marks.ts'
 import { plant } from '../support/plant.ts'
 import { withSeeds } from '../support/seeds.ts'
 import { expectFoundIn } from './planted.ts'
+import { replayCommand } from './replay.ts'
 import { runRestarts } from './restarts.ts'
 
 withSeeds(
   'processes that exit come back with all that was on the disks, and nothing older',
   { from: 4, count: 12 },
   async seed => {
-    expect((await runRestarts(seed)).violation, `replay: npm run sim -- --restarts --seed ${seed}`).toBeUndefined()
+    expect((await runRestarts(seed)).violation, replayCommand(seed, 'restarts')).toBeUndefined()
   }
 )
 

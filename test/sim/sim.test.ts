@@ -2,6 +2,7 @@
  * Runs a few dozen seeds, proves that a seed replays, and proves that the checkers can see. For that, it plants bugs
  * that they must find.
  */
+
 import { describe, expect, it } from 'vitest'
 import { SingleFlight } from '../../lib/cache/loading/single-flight.ts'
 import { Primary } from '../../lib/cache/primary/primary.ts'
@@ -18,6 +19,7 @@ import { plant } from '../support/plant.ts'
 import { withSeeds } from '../support/seeds.ts'
 import { type Knobs, NO_KNOBS } from './knobs.ts'
 import { expectFound } from './planted.ts'
+import { replayCommand } from './replay.ts'
 import { runSeed } from './run.ts'
 
 const ONLY_JOINS_AND_LEAVES: Partial<Knobs> = {
@@ -40,7 +42,7 @@ const ONLY_JOINS_AND_LEAVES: Partial<Knobs> = {
 
 describe('the simulator', () => {
   withSeeds('finds no violation', { from: 1, count: 30 }, async seed => {
-    expect((await runSeed(seed)).violation, `replay: npm run sim -- --seed ${seed}`).toBeUndefined()
+    expect((await runSeed(seed)).violation, replayCommand(seed)).toBeUndefined()
   })
 
   withSeeds('loses no count and no origin write while members join and leave', { from: 1, count: 5 }, async seed => {

@@ -4,10 +4,11 @@ import { ProgressTracker } from '../../lib/replication/state/progress-tracker.ts
 import { plant } from '../support/plant.ts'
 import { withSeeds } from '../support/seeds.ts'
 import { expectFoundIn } from './planted.ts'
+import { replayCommand } from './replay.ts'
 import { runSplits } from './splits.ts'
 
 withSeeds('splits between replicas lose no value, and bring no old one back', { from: 1, count: 4 }, async seed => {
-  expect((await runSplits(seed)).violation, `replay: npm run sim -- --splits --seed ${seed}`).toBeUndefined()
+  expect((await runSplits(seed)).violation, replayCommand(seed, 'splits')).toBeUndefined()
 })
 
 it('random splits find a primary that does not fetch the older records that it lacks', { tags: ['long'] }, async () => {

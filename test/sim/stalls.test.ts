@@ -3,15 +3,16 @@ import { RecentLosses } from '../../lib/cluster/topology/recent-losses.ts'
 import { plant } from '../support/plant.ts'
 import { withSeeds } from '../support/seeds.ts'
 import { expectFoundIn } from './planted.ts'
+import { replayCommand } from './replay.ts'
 import { runStalls } from './stalls.ts'
 
 withSeeds('members that wake in a split replace nothing that they have missed', { from: 1, count: 4 }, async seed => {
-  expect((await runStalls(seed)).violation, `replay: npm run sim -- --stalls --seed ${seed}`).toBeUndefined()
+  expect((await runStalls(seed)).violation, replayCommand(seed, 'stalls')).toBeUndefined()
 })
 
 withSeeds('the same holds while members are starved', { from: 4, count: 2 }, async seed => {
   const { violation } = await runStalls(seed, { knobs: { starved: true } })
-  expect(violation, `replay: npm run sim -- --stalls --seed ${seed} --knobs '{"starved":true}'`).toBeUndefined()
+  expect(violation, replayCommand(seed, 'stalls', { starved: true })).toBeUndefined()
 })
 
 it('random stalls find a member that trusts its old records', { tags: ['long'] }, async () => {
