@@ -103,7 +103,8 @@ describe('the checkers find', { tags: ['long'] }, () => {
     plant(Topology.prototype, 'isCertain', function (this: Topology) {
       return isCertain.call(this) || isInSoftClear()
     })
-    await expectFound(/^old values stay gone/, { ...RENEWALS, lateWrites: true })
+    // A member that wakes reads its sockets before its late timers, and usually learns in time that its keys have moved.
+    await expectFound(/^old values stay gone/, { ...RENEWALS, lateWrites: true, lostLinks: true, slowLoops: true })
   })
 
   it('a backup that answers with an older version than its reader has seen', async () => {
