@@ -11,6 +11,7 @@ import { DerivedValues } from '../../lib/cache/primary/derived-values.ts'
 import { WriteHandler } from '../../lib/cache/primary/write-handler.ts'
 import { Topology } from '../../lib/cluster/topology/topology.ts'
 import { Replicator } from '../../lib/replication/replicator.ts'
+import { Partition } from '../../lib/replication/state/partition.ts'
 import { Store } from '../../lib/store/store.ts'
 import { plant } from '../support/plant.ts'
 import { expectFound } from './planted.ts'
@@ -51,6 +52,8 @@ describe('the checkers find', { tags: ['long'] }, () => {
 
   it('a new primary that treats the records it still lacks as absent', async () => {
     plant(Replicator.prototype, 'isSyncing', () => false)
+    // The invariants would object first, but this test is about what the applications see.
+    plant(Partition.prototype, 'checkInvariants', () => {})
     await expectFound(/^(nothing unseen is replaced|acked writes survive|versions rise)/, {
       ...SHOP,
       pause: true,
