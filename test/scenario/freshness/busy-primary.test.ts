@@ -2,7 +2,7 @@
  * A primary whose event loop blocks for some hundred milliseconds is no fault. Its backup or the reader's own loader
  * answers meanwhile, and neither may return a value that was replaced before the read began.
  */
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import type { Cache, LoadingCache } from '../../../lib/api/cache.ts'
 import { keysHeldBy } from '../../support/copied.ts'
 import { errorOf, mesh, primaryOfKey, products, watch, withProducts } from '../../support/scenario.ts'
@@ -142,6 +142,24 @@ describe.each([
     expect(await t.until(refreshed)).toBe('new')
     expect(await t.until(cacheOf(BACKUP).get(key, { load: false }))).toBe('new')
   })
+})
+
+it('a refresh is repeated if its lease ends with a connection that is reset during the load', async () => {
+  const { t, key, cacheOf } = await withOldValue(13_707)
+  const load = () => t.sleep('600ms').then(() => 'new')
+  for (const member of t.meshes) member.cache('products', { ttl: '1h', staleIfError: '1h', load })
+  const refreshed = cacheOf(READER).refresh(key)
+  await t.run('100ms')
+  t.disconnect(READER, PRIMARY)
+  expect(await t.until(refreshed)).toBe('new')
+  expect(await t.until(cacheOf(BACKUP).get(key, { load: false }))).toBe('new')
+})
+
+it('a refresh is repeated if its primary is still merging a log, and so cannot store the result', async () => {
+  const { t, key, origin, cacheOf } = await withOldValue(13_708)
+  vi.spyOn(t.partsOf(PRIMARY).replicator, 'isCaughtUp').mockImplementation(() => origin.loads > 1)
+  expect(await t.until(cacheOf(READER).refresh(key))).toBe('new')
+  expect(await t.until(cacheOf(BACKUP).get(key, { load: false }))).toBe('new')
 })
 
 it('a refresh waits for the backup if it takes over the failed load of a miss', async () => {
