@@ -17,7 +17,7 @@ import { tableOf } from './placed.ts'
 import { keyOf, mesh, times } from './scenario.ts'
 
 const CACHE = 'products'
-const NAMESPACE = namespaceOf(CACHE, 1)
+export const NAMESPACE = namespaceOf(CACHE, 1)
 
 /**
  * In each test of the calling file, backups get no records from their primaries, but only from the test. Writes that

@@ -4,9 +4,12 @@
  */
 import { readFileSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
+import { namespaceOf } from '../../../lib/cluster/topology/cache-definition.ts'
 import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
+import { keysOfFirstPartitions } from '../../support/placed.ts'
 import { formed, mesh } from '../../support/scenario.ts'
 import {
+  BUSY_PARTITIONS,
   type Call,
   type Change,
   type Damage,
@@ -28,6 +31,8 @@ interface Row {
   /** The first cell. */
   readonly fault: string
   readonly inject: (t: Cluster, app: Workload) => Promise<void>
+  /** Runs before the workload begins. */
+  readonly prepare?: (t: Cluster) => Promise<void>
   /** Default: 3, each on its own machine. */
   readonly members?: number
   readonly options?: ClusterOptions['options']
@@ -133,6 +138,16 @@ const ROWS: readonly Row[] = [
   }
 ]
 
+/** With much data, the new backups take several times as long as the deadline of a write. */
+const CRASH_WITH_MUCH_DATA: Row = {
+  fault: 'A process crashes',
+  options: { memory: '256mb', transferRate: '2mb' },
+  prepare: addBallast,
+  inject: crashAndRepair,
+  mayRemain: wasNotReplicated,
+  waitMsMax: 1_000
+}
+
 describe('one fault at a time', () => {
   it('has a test for each row of the page', () => {
     const page = readFileSync(new URL('../../../lib/docs/concepts/consistency.md', import.meta.url), 'utf8')
@@ -144,6 +159,8 @@ describe('one fault at a time', () => {
   for (const row of ROWS)
     for (const seed of [1, ...(row.moreSeeds ?? [])])
       it(`${row.fault} (seed ${seed})`, { tags: row.isQuick ? [] : ['long'] }, () => check(row, seed))
+
+  it('A process crashes, and the repair takes long', { tags: ['long'] }, () => check(CRASH_WITH_MUCH_DATA, 1))
 })
 
 async function check(row: Row, seed: number): Promise<void> {
@@ -151,6 +168,7 @@ async function check(row: Row, seed: number): Promise<void> {
   const t = await formed(members, { seed, newIds: true, options, start: declareCaches })
   // A member is more patient with the others in its first 5 s.
   await t.run('5s')
+  await row.prepare?.(t)
   const app = new Workload(t)
   await app.start()
   await t.run('2s')
@@ -196,6 +214,22 @@ async function crash(t: Cluster, app: Workload): Promise<void> {
   app.takeOut(0)
   t.crash(0)
   await t.run('1s')
+}
+
+/** Puts 3 MB into each partition of the workload, and narrows the links to 10 MB a second. */
+async function addBallast(t: Cluster): Promise<void> {
+  const keys = keysOfFirstPartitions('sim', namespaceOf('ballast', 1), 3_000, BUSY_PARTITIONS)
+  const page = new Uint8Array(32 * 1024)
+  const ballast = mesh(t, 1).cache('ballast', { ttl: '1h' })
+  await t.until(ballast.setMany(keys.map(key => [key, page])))
+  t.network.faults.bytesPerSecond = 10e6
+}
+
+async function crashAndRepair(t: Cluster, app: Workload): Promise<void> {
+  await crash(t, app)
+  await t.run(2 * DEADLINE_MS)
+  expect(mesh(t, 1).stats().partitionsWithoutBackup + mesh(t, 2).stats().partitionsWithoutBackup).toBeGreaterThan(0)
+  await t.run('15s')
 }
 
 async function releaseBrokenLoader(t: Cluster, app: Workload): Promise<void> {

@@ -16,7 +16,7 @@ import { mesh, times } from '../../support/scenario.ts'
  * Replication works by partition, so what matters is how many keys and calls share one. All keys lie in 32 partitions,
  * and each of these is as busy as with 41,000 keys per cache in all 4,096.
  */
-const BUSY_PARTITIONS = 32
+export const BUSY_PARTITIONS = 32
 const KEYS_PER_CACHE = 320
 const TICK_MS = 100
 /** How long each member reads every millisecond after a fault begins or ends, or a view changes. */
