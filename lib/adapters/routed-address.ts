@@ -5,6 +5,7 @@
  * - The first member usually finds its own address, and the route to that begins at the address itself.
  * - If discovery finds nothing, the start fails. The default route would be a guess, and a member that announces a
  *   wrong address runs, but cannot be dialled.
+ * - A route may begin at a temporary IPv6 address, which expires. Its stable counterpart is announced instead.
  * - Announcing all addresses is no alternative, because each one that drops packets delays every dial.
  */
 import { createSocket } from 'node:dgram'
@@ -15,6 +16,7 @@ import { orAborted } from '../base/async.ts'
 import { parseListen, readRange } from '../base/ports/address.ts'
 import type { DiscoverySource } from '../base/ports/discovery.ts'
 import { isWildcard, ownInterfaces, routableHosts, unclearAddress } from './listen-address.ts'
+import { ipv6Table, stableAddressFor } from './temporary-addresses.ts'
 
 /** DNS may list a new container only a moment after it has started. */
 const ATTEMPTS = 4
@@ -27,12 +29,13 @@ const DISCARD_PORT = 9
 /** The parts of the machine that the choice uses. A test replaces them. */
 export interface Routing {
   interfaces: typeof ownInterfaces
+  ipv6Table: typeof ipv6Table
   /** The address of this host that packets to `host` come from. Rejects if there is no route. */
   sourceAddress(host: string, family: 4 | 6): Promise<string>
   sleep(ms: number): Promise<void>
 }
 
-export const systemRouting: Routing = { interfaces: ownInterfaces, sourceAddress, sleep }
+export const systemRouting: Routing = { interfaces: ownInterfaces, ipv6Table, sourceAddress, sleep }
 
 /** The default of `announce`. Undefined if there is nothing to choose, and discovery is then not queried. */
 export async function routedAddress(
@@ -72,7 +75,9 @@ async function findSourceAddresses(
       families.filter(family => [0, family].includes(isIP(host))).map(family => routing.sourceAddress(host, family))
     )
   )
-  return { addresses: routes.values, errors: [...found.errors, ...routes.errors] }
+  const table = routing.ipv6Table()
+  const addresses = routes.values.map(address => stableAddressFor(address, table))
+  return { addresses, errors: [...found.errors, ...routes.errors] }
 }
 
 async function settle<T>(promises: readonly Promise<T>[]): Promise<{ values: T[]; errors: unknown[] }> {

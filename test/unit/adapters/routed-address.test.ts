@@ -14,6 +14,7 @@ function interfacesWith(addresses: readonly string[]): { eth0: NetworkInterfaceI
 /** Each address reaches the hosts that differ from it only in the last digit. */
 const routing: Routing = {
   interfaces: () => interfacesWith(OWN),
+  ipv6Table: () => '',
   async sourceAddress(host) {
     const address = [...OWN, '127.0.0.1'].find(own => own.slice(0, -1) === host.slice(0, -1))
     if (address === undefined) throw new Error('ENETUNREACH')
@@ -59,6 +60,40 @@ describe('a host with several addresses', () => {
     const mesh = await createMesh({ name: 'routed', listen: '0.0.0.0:0', secret, discovery: [seeds(['localhost:1'])] })
     onTestFinished(async () => void (await mesh.leave()))
     expect(mesh.members[0]?.addresses).toEqual([expect.stringMatching(/^127\.0\.0\.1:/)])
+  })
+})
+
+describe('a host with IPv6 privacy extensions', () => {
+  const TEMPORARY = 'fd01::9b49:40bc:6a92:8873'
+  const ROWS = {
+    temporary: 'fd010000000000009b4940bc6a928873 02 40 00 01     eth0',
+    olderTemporary: 'fd010000000000001111222233334444 02 40 00 21     eth0',
+    deprecated: 'fd010000000000000000000000000004 02 40 00 a0     eth0',
+    otherInterface: 'fd010000000000000000000000000003 03 40 00 80     eth1',
+    otherSubnet: 'fd090000000000000000000000000005 02 40 00 80     eth0',
+    stable: 'fd010000000000000000000000000005 02 40 00 00     eth0'
+  }
+
+  /** The route to another host begins at the temporary address, and that to an own address at the address itself. */
+  function announcedWith(rows: readonly string[], members: readonly string[]) {
+    return routedAddress('[::]:7700', [seeds(members)], {
+      ...routing,
+      interfaces: () => interfacesWith([...OWN, TEMPORARY]),
+      ipv6Table: () => rows.join('\n'),
+      sourceAddress: async host => (OWN.includes(host) ? host : TEMPORARY)
+    })
+  }
+
+  it.each([[['[fd01::6]:7700']], [['[fd01::5]:7700', '[fd01::6]:7700']]])(
+    'that finds %j announces the stable address of that subnet',
+    async members => {
+      expect(await announcedWith(Object.values(ROWS), members)).toEqual(['fd01::5'])
+    }
+  )
+
+  it('announces the temporary address if its subnet has no stable one', async () => {
+    const rows = Object.values(ROWS).filter(row => row !== ROWS.stable)
+    expect(await announcedWith(rows, ['[fd01::6]:7700'])).toEqual([TEMPORARY])
   })
 })
 
