@@ -1,7 +1,8 @@
 /** The option `classes` in a mesh. `test/unit/base/codec/classes.test.ts` has the rules for single instances. */
 import { Decimal } from 'decimal.js'
-import { expect, it } from 'vitest'
-import { createMesh, sharedMesh } from '../../../lib/index.ts'
+import { describe, expect, it, onTestFinished } from 'vitest'
+import { noLog } from '../../../lib/base/ports/runtime.ts'
+import { type Classes, createMesh, sharedMesh } from '../../../lib/index.ts'
 import { refusalOf } from '../../support/refusal.ts'
 import { errorOf, formed, keyOf, mesh, products, withProducts } from '../../support/scenario.ts'
 
@@ -47,6 +48,70 @@ it('the message of a topic may contain the classes of the mesh', async () => {
     .publish({ price: new Decimal(5) })
   await t.run('1s')
   expect(received).toStrictEqual([{ price: new Decimal(5) }])
+})
+
+it('a message with a class that the listeners lack is one gap, in its place among the others', async () => {
+  const t = await formed(2, { seed: 13_107, options: index => ({ classes: index === 0 ? { Decimal } : {} }) })
+  const received: unknown[] = []
+  const prices = mesh(t, 1).topic('prices')
+  prices.on(message => void received.push(message))
+  prices.on(() => {})
+  prices.onGap(() => received.push('gap'))
+  await t.run('1s')
+  for (const message of [1, new Decimal(2), 3]) mesh(t, 0).topic('prices').publish(message)
+  await t.run('1s')
+  expect(received).toEqual([1, 'gap', 3])
+})
+
+it('two bundles declare one cache with their own copies of a class', async () => {
+  const t = await formed(1, { seed: 13_108 })
+  const bundle = () => {
+    class Product {}
+    return { Product, cache: mesh(t, 0).cache('products', { ttl: '1h', classes: { Product } }) }
+  }
+  const first = bundle()
+  const second = bundle()
+  mesh(t, 0).cache('products', { ttl: '1h' })
+  await t.until(first.cache.set('both', [new first.Product(), new second.Product()]))
+  expect(await t.until(first.cache.get('both'))).toEqual([expect.any(second.Product), expect.any(second.Product)])
+})
+
+describe.each(['sharedMesh', 'a cache'])('a second class of one name in %s', place => {
+  /** Declares each class as `User`, and returns the warnings. */
+  async function warningsFor(...types: Classes[string][]): Promise<string[]> {
+    const warnings: string[] = []
+    const warn = (fields: object, message: string): void => {
+      if ('code' in fields && fields.code === 'CACHEMESH_CLASS_REPLACED') warnings.push(message)
+    }
+    const options = { name: 'replaced classes', listen: false, log: { ...noLog, warn } } as const
+    const shared = await sharedMesh(options)
+    onTestFinished(async () => void (await shared.leave()))
+    for (const User of types) {
+      if (place === 'sharedMesh') await sharedMesh({ ...options, classes: { User } })
+      else shared.cache('users', { ttl: '1h', classes: { User } })
+    }
+    return warnings
+  }
+
+  class Customer {
+    cart = []
+  }
+  class Admin {
+    rights = []
+  }
+  const extending = (Base: new () => object) => class extends Base {}
+
+  it('gets no warning if it is a copy of the first', async () => {
+    expect(await warningsFor(extending(Customer), extending(Customer))).toEqual([])
+  })
+
+  it('gets one warning if it differs', async () => {
+    expect(await warningsFor(Customer, Admin, Customer)).toEqual([expect.stringMatching(/'User'.* its own name/)])
+  })
+
+  it('gets a warning if only the class that it extends differs', async () => {
+    expect(await warningsFor(extending(Customer), extending(Admin))).toHaveLength(1)
+  })
 })
 
 it('`sharedMesh` takes the new classes of a module that is evaluated again', async () => {

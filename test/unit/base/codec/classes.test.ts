@@ -119,6 +119,47 @@ describe('an instance is refused', () => {
     expect(refusalWith(Object.assign(new Money('5'), { currency: 'USD' }), { Money })).toContain('not come back equal')
   })
 
+  it('if it has private members, which the string of its toJSON may leave out', () => {
+    class Money {
+      readonly #amount: string
+      readonly #currency: string
+
+      constructor(amount: string, currency = 'EUR') {
+        this.#amount = amount
+        this.#currency = currency
+      }
+
+      get currency(): string {
+        return this.#currency
+      }
+
+      toJSON(): string {
+        return this.#amount
+      }
+    }
+    class Link extends URL {
+      #clicks = 0
+
+      click(): number {
+        return ++this.#clicks
+      }
+    }
+    expect(refusalWith(new Money('500', 'JPY'), { Money })).toContain('it has private members')
+    expect(refusalWith(new Link('https://example.com'), { Link })).toContain('it has private members')
+  })
+
+  it.each(['isVerified', Symbol('isVerified')])('if it would lose the field %s, which is not enumerable', key => {
+    const withField = (instance: object) => Object.defineProperty(instance, key, { value: true })
+    expect(refusalWith(withField(new Decimal(5)), { Decimal })).toContain('does not rebuild it')
+    expect(refusalWith(withField(new Product()), { Product })).toContain('not enumerable')
+  })
+
+  it('if it would lose a field whose key is a symbol', () => {
+    const withField = (instance: object) => Object.assign(instance, { [Symbol('role')]: 'admin' })
+    expect(refusalWith(withField(new Decimal(5)), { Decimal })).toContain('does not rebuild it')
+    expect(refusalWith(withField(new Product()), { Product })).toMatch(/symbol/i)
+  })
+
   it('if it has state beside its fields', () => {
     class Account {
       name = 'Ada'
