@@ -4,8 +4,12 @@
  * Usually it may not, because two parts of the application have probably chosen the same name. But a development server
  * evaluates a module again after each edit, so there the new options apply. An edit cannot be distinguished from a
  * clash of names, so a warning names both causes, once for each name.
+ *
+ * A declaration without a function keeps the previous one, because it may come from a module that only uses the cache.
+ * After an edit that is a surprise, and for a `writer` or a `codec` a harmful one, so a warning says to restart.
  */
 
+import { defaultCodec } from '../base/codec/values.ts'
 import { MeshError } from '../base/errors.ts'
 import type { Logger } from '../base/ports/runtime.ts'
 import { type CacheDefinition, changedOption } from '../cluster/topology/cache-definition.ts'
@@ -24,7 +28,13 @@ export class Redeclarations {
   /** Throws unless `now` may replace `was`. */
   check(was: CacheDefinition, now: CacheDefinition, kind: 'cache' | 'counter'): void {
     const change = changedOption(was, now)
-    if (change === undefined) return
+    if (change !== undefined) this.#checkChange(was, now, kind, change)
+    if (!this.#isDevelopment) return
+    if (was.writer !== undefined && now.writer === undefined) this.#warnOfKept('writer', was.name)
+    if (was.serializer !== defaultCodec && now.serializer === defaultCodec) this.#warnOfKept('codec', was.name)
+  }
+
+  #checkChange(was: CacheDefinition, now: CacheDefinition, kind: 'cache' | 'counter', change: string): void {
     const subject = `${kind} '${was.name}'`
     if (!this.#isDevelopment) {
       const message = `The ${subject} is declared already with another ${change}. Declare it once, or with equal options; only functions may be replaced. If you have edited the option, restart the process. With NODE_ENV=development, an edit applies without a restart.`
@@ -35,11 +45,24 @@ export class Redeclarations {
       const message = `The ${subject} is declared already with writeBehind, which cannot be turned off while writes may be queued. Restart the process.`
       throw new MeshError('ERR_MESH_REDEFINED', message, { cache: was.name })
     }
-    if (this.#warned.has(subject)) return
-    this.#warned.add(subject)
-    this.#log.warn(
+    this.#warnOnce(
+      subject,
       { code: 'CACHEMESH_REDECLARED' },
       `the ${subject} is declared again with another ${change}, and the new options apply. After an edit, that is expected. But if two ${kind}s have this name, rename one: without NODE_ENV=development, the second declaration throws`
     )
+  }
+
+  #warnOfKept(option: 'writer' | 'codec', name: string): void {
+    this.#warnOnce(
+      `${option} of cache '${name}'`,
+      { code: 'CACHEMESH_RESTART_NEEDED' },
+      `the cache '${name}' is declared again without its ${option}, and the previous ${option} still applies. If you have removed it, restart the process. To use a cache that another module declares, write mesh.cache('${name}') without options`
+    )
+  }
+
+  #warnOnce(subject: string, fields: { code: string }, message: string): void {
+    if (this.#warned.has(subject)) return
+    this.#warned.add(subject)
+    this.#log.warn(fields, message)
   }
 }

@@ -8,14 +8,16 @@ import { errorOf, formed, newcomer, times } from '../../support/scenario.ts'
 async function developing(seed: number, weight = 1) {
   const t = await formed(1, { seed })
   const warnings: string[] = []
+  const restartWarnings: string[] = []
   const warn = (fields: object, message: string): void => {
     if ('code' in fields && fields.code === 'CACHEMESH_REDECLARED') warnings.push(message)
+    if ('code' in fields && fields.code === 'CACHEMESH_RESTART_NEEDED') restartWarnings.push(message)
   }
   const peers = seeds(weight === 0 ? ['member-0:7700'] : [])
   const server = newcomer(t, peers, { isDevelopment: true, log: { ...noLog, warn }, options: { weight } })
   await t.until(server.start())
   const declare = (options: object = {}) => server.cache<unknown>('products', { ttl: '1h', jitter: 0, ...options })
-  return { t, server, warnings, declare }
+  return { t, server, warnings, restartWarnings, declare }
 }
 
 describe('in development, an edit', () => {
@@ -128,6 +130,23 @@ describe('in development, an edit', () => {
     await t.run('100ms')
     expect(running).toBe(3)
     await t.until(calls)
+  })
+
+  it.each([
+    ['writer', () => {}],
+    ['codec', { encode: () => Buffer.alloc(1), decode: () => 0 }]
+  ])('that removes %s says once to restart, unlike a lookup or a new function', async (option, value) => {
+    const { server, restartWarnings, declare } = await developing(771)
+    declare()
+    declare({ [option]: value })
+    declare({ [option]: value })
+    server.cache('products')
+    expect(restartWarnings).toEqual([])
+    declare()
+    declare()
+    expect(restartWarnings).toEqual([
+      expect.stringMatching(`'products' .* without its ${option}.* restart the process`)
+    ])
   })
 
   it('turns writeBehind on and changes it, but says to restart instead of turning it off', async () => {
