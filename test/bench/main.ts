@@ -12,7 +12,7 @@ const BENCHMARKS: Record<string, { readonly about: string; readonly nodeFlags?: 
   store: { about: 'hit ratio of the eviction policy, beside LRU' },
   replay: { about: 'database calls for a trace file of your own, beside Redis' },
   rss: { about: 'the resident memory of a full process, beside the documented size of its container' },
-  copies: { about: 'what callers notice when processes crash, pause, restart or join' },
+  repair: { about: 'a rolling deploy and two crashes of processes that hold gigabytes' },
   days: { about: 'the guarantees during ordinary operations, on real processes' },
   restart: { about: 'a restart of all processes with `persist`' },
   regions: { about: 'replication lag between two regions' },

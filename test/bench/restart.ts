@@ -9,10 +9,10 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { type CopyMember, Crew, keysOf } from '../e2e/copies/crew.ts'
-import { inMs } from '../e2e/copies/figures.ts'
 import { commandLine, exitOnSignals, numberOption } from '../support/command-line.ts'
 import { checkLimit, reportLimits } from './bounds.ts'
+import { Crew, type CrewMember, keysOf } from './crew/crew.ts'
+import { inMs } from './latency.ts'
 import { printLine } from './report.ts'
 import { interleaved, quantile, ratioOf } from './rounds.ts'
 
@@ -93,7 +93,7 @@ async function comeBack(persist: string): Promise<void> {
 /** The CPU time of a `set`, in both processes together, and the slow reads beside it. */
 async function costOf(persist: string | undefined): Promise<Cost> {
   const crew = await Crew.open(2, { ...PLAN, ...(persist && { persist }) })
-  const [caller] = crew.members as [CopyMember]
+  const [caller] = crew.members as [CrewMember]
   const spentMs = async (): Promise<number> => {
     const each = await Promise.all(crew.members.map(member => member.ask('cpuMs')))
     return each.reduce((sum, ms) => sum + ms, 0)

@@ -3,8 +3,8 @@
  * The results say what an application would miss: other members, or values.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { until } from '../processes.ts'
-import { type CopyMember, Crew, keysOf } from './crew.ts'
+import { until } from '../../e2e/processes.ts'
+import { Crew, type CrewMember, keysOf } from './crew.ts'
 
 const PLAN = { name: 'joins', backups: 1, valueBytes: 100 } as const
 const LEAVE_MS_MAX = 20_000
@@ -33,7 +33,7 @@ export interface Joined {
  * A new member joins, adds to an existing cart, reads all keys, and leaves. The others stall for the first `stallMs`.
  */
 export async function joined(crew: Crew, cart: string, stallMs = 0): Promise<Joined> {
-  const [holder] = crew.members as [CopyMember]
+  const [holder] = crew.members as [CrewMember]
   await holder.ask('fillCarts', [cart], CART)
   const joiner = crew.start()
   try {
@@ -57,7 +57,7 @@ export async function joined(crew: Crew, cart: string, stallMs = 0): Promise<Joi
   }
 }
 
-async function stallAll(members: readonly CopyMember[], ms: number): Promise<void> {
+async function stallAll(members: readonly CrewMember[], ms: number): Promise<void> {
   for (const member of members) member.pause()
   await sleep(ms)
   for (const member of members) member.resume()
@@ -77,7 +77,7 @@ export async function lastKilled(count: number): Promise<readonly string[]> {
     await until('each cart has exactly one backup', async () => {
       return (await crew.states()).reduce((sum, { records }) => sum + records, 0) === 2 * count
     })
-    await crew.remove(crew.members.at(-1) as CopyMember)
+    await crew.remove(crew.members.at(-1) as CrewMember)
     await crew.untilInSync()
     const found = await crew.members[0]?.ask('carts', carts)
     return carts.filter((_, i) => found?.[i]?.join() !== CART.join())

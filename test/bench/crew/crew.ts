@@ -8,17 +8,17 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { isDeepStrictEqual } from 'node:util'
-import { AskedProcess } from '../asked.ts'
-import { PROGRAMS, plainEnv } from '../processes.ts'
+import { AskedProcess } from '../../e2e/asked.ts'
+import { plainEnv } from '../../e2e/processes.ts'
+import type { Calls } from '../load.ts'
 import type { Host } from './hosts.ts'
-import type { Calls } from './load.ts'
-import type { CopyCommands, CopyPlan, CopyState, Found, OriginCalls } from './member.ts'
+import type { CrewCommands, CrewPlan, Found, MemberState, OriginCalls } from './member.ts'
 
 const POLL_MS = 100
 const IN_SYNC_MS_MAX = 25_000
-const PROGRAM = join(PROGRAMS, 'copies/member.js')
+const PROGRAM = join(import.meta.dirname, 'member.js')
 
-export type CopyMember = AskedProcess<CopyCommands>
+export type CrewMember = AskedProcess<CrewCommands>
 
 export interface OriginCall {
   readonly key: string
@@ -26,22 +26,22 @@ export interface OriginCall {
 }
 
 export class Crew {
-  readonly dir = mkdtempSync(join(tmpdir(), 'cachemesh-copies-'))
-  readonly plan: CopyPlan
+  readonly dir = mkdtempSync(join(tmpdir(), 'cachemesh-crew-'))
+  readonly plan: CrewPlan
   /** The data members, oldest first. */
-  members: CopyMember[] = []
+  members: CrewMember[] = []
   /** All calls of the origin, in their order. */
   readonly originCalls: OriginCall[] = []
-  readonly #started = new Set<CopyMember>()
+  readonly #started = new Set<CrewMember>()
 
-  private constructor(plan: Omit<CopyPlan, 'dir'>) {
+  private constructor(plan: Omit<CrewPlan, 'dir'>) {
     this.plan = { ...plan, dir: this.dir }
     // A stalled process does not notice that its parent has exited, so it must be killed.
     process.once('exit', this.#cleanUp)
   }
 
   /** Starts `count` members, which form an empty mesh. With `hosts`, each of them runs on its own host. */
-  static async open(count: number, plan: Omit<CopyPlan, 'dir'>, hosts: readonly Host[] = []): Promise<Crew> {
+  static async open(count: number, plan: Omit<CrewPlan, 'dir'>, hosts: readonly Host[] = []): Promise<Crew> {
     const crew = new Crew(plan)
     try {
       crew.members = Array.from({ length: count }, (_, i) => crew.start(hosts[i]))
@@ -56,14 +56,14 @@ export class Crew {
   }
 
   /** Starts a process that has no mesh yet. */
-  start(host?: Host): CopyMember {
+  start(host?: Host): CrewMember {
     const child = fork(PROGRAM, {
       ...(host?.node ?? { execArgv: [] }),
       env: plainEnv(this.dir),
       serialization: 'advanced',
       stdio: ['ignore', 'ignore', 'pipe', 'ipc']
     })
-    const member: CopyMember = new AskedProcess(child, message => {
+    const member: CrewMember = new AskedProcess(child, message => {
       if (!('originCalls' in message)) return
       for (const key of (message as OriginCalls).originCalls) this.originCalls.push({ key, pid: member.pid })
     })
@@ -72,7 +72,7 @@ export class Crew {
   }
 
   /** Adds a member. When this resolves, it has joined the mesh, but may still be syncing. */
-  async add(more: Partial<CopyPlan> = {}): Promise<CopyMember> {
+  async add(more: Partial<CrewPlan> = {}): Promise<CrewMember> {
     const member = this.start()
     await member.ask('create', { ...this.plan, ...more })
     this.members.push(member)
@@ -80,13 +80,13 @@ export class Crew {
   }
 
   /** Kills a member if it still runs, and removes it from the crew. */
-  async remove(member: CopyMember): Promise<void> {
+  async remove(member: CrewMember): Promise<void> {
     this.members = this.members.filter(each => each !== member)
     await member.kill()
     this.#started.delete(member)
   }
 
-  states(): Promise<CopyState[]> {
+  states(): Promise<MemberState[]> {
     return Promise.all(this.members.map(member => member.ask('state')))
   }
 
@@ -130,10 +130,6 @@ export class Crew {
     }
   }
 
-  async startReading(keys: readonly string[], perSecond: number, members = this.members): Promise<void> {
-    await Promise.all(members.map(member => member.ask('startReading', keys, perSecond)))
-  }
-
   stopReading(members = this.members): Promise<Calls[]> {
     return Promise.all(members.map(member => member.ask('stopReading')))
   }
@@ -164,7 +160,7 @@ export class Crew {
     return this.members.map((_, i) => keys.filter((_key, k) => k % count === i))
   }
 
-  async #until(what: string, holds: (states: readonly CopyState[]) => boolean): Promise<number> {
+  async #until(what: string, holds: (states: readonly MemberState[]) => boolean): Promise<number> {
     const beganMs = performance.now()
     while (performance.now() - beganMs < IN_SYNC_MS_MAX) {
       if (holds(await this.states())) return performance.now() - beganMs
@@ -174,11 +170,11 @@ export class Crew {
   }
 }
 
-function listenOn(host: Host | undefined): Partial<CopyPlan> {
+function listenOn(host: Host | undefined): Partial<CrewPlan> {
   return host === undefined ? {} : { listen: `${host.address}:0` }
 }
 
-function isOneView(states: readonly CopyState[], count: number): boolean {
+function isOneView(states: readonly MemberState[], count: number): boolean {
   const [first] = states
   return first?.members.length === count && states.every(each => isDeepStrictEqual(each.members, first.members))
 }

@@ -1,10 +1,8 @@
-/** The figures of `npm run bench -- copies`. */
+/** Calls at a fixed rate, and their figures. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, it } from 'vitest'
-import { failuresOf, latencyOf, rateOf } from '../e2e/copies/figures.ts'
-import { Load } from '../e2e/copies/load.ts'
-
-const KB = 1_024
+import { failuresOf, latencyOf } from './latency.ts'
+import { Load } from './load.ts'
 
 describe('figures of calls', () => {
   it('cover the calls of all processes that were due in a given time', () => {
@@ -40,26 +38,5 @@ describe('the callers', () => {
     expect((sorted[1] as number) - (sorted[0] as number)).toBeCloseTo(1, 1)
     expect((sorted[3] as number) - (sorted[2] as number)).toBeCloseTo(1, 1)
     expect(failures).toMatchObject([{ key: 'key 1', what: 'no' }])
-  })
-})
-
-describe('the rate of a counter', () => {
-  const every100 = (bytes: readonly number[]) => bytes.map((each, i) => ({ atMs: i * 100, bytes: each }))
-
-  it('covers the time in which the counter rose, without the rest before and after', () => {
-    const bytes = [0, 0, 0, ...Array.from({ length: 21 }, (_, i) => i * 10 * KB), ...Array(30).fill(200 * KB)]
-    expect(rateOf(every100(bytes))).toEqual({ bytes: 200 * KB, tookMs: 2_000, average: 100 * KB, highest: 100 * KB })
-  })
-
-  it('includes the highest number of bytes in one second', () => {
-    const slow = Array.from({ length: 30 }, (_, i) => i * KB)
-    const fast = Array.from({ length: 10 }, (_, i) => 29 * KB + (i + 1) * 50 * KB)
-    const after = Array.from({ length: 30 }, (_, i) => 529 * KB + (i + 1) * KB)
-    expect(rateOf(every100([...slow, ...fast, ...after]))).toMatchObject({ highest: 500 * KB })
-  })
-
-  it('is 0 if nothing was moved, and never more than the bytes that were moved', () => {
-    expect(rateOf(every100([5, 5, 5]))).toEqual({ bytes: 0, tookMs: 0, average: 0, highest: 0 })
-    expect(rateOf(every100([0, 0, 10 * KB, 10 * KB]))).toMatchObject({ bytes: 10 * KB, highest: 10 * KB })
   })
 })

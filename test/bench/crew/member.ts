@@ -3,27 +3,15 @@
  * It also reports each call of the origin to its parent.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import {
-  type Bytes,
-  type Cache,
-  createMesh,
-  type LoadingCache,
-  local,
-  type Member,
-  type Mesh,
-  type MeshStats,
-  PartialError
-} from '../../../lib/index.ts'
-import { obey, sendToParent } from '../answers.ts'
-import type { Reading } from './figures.ts'
-import { type Calls, Load, machineMs } from './load.ts'
+import { type Cache, createMesh, type LoadingCache, local, type Mesh, PartialError } from '../../../lib/index.ts'
+import { obey, sendToParent } from '../../e2e/answers.ts'
+import { type Calls, Load, machineMs } from '../load.ts'
 
-export interface CopyPlan {
+export interface CrewPlan {
   readonly name: string
   readonly dir: string
   readonly backups: number
   readonly valueBytes: number
-  readonly transferRate?: Bytes
   readonly zone?: string
   /** The folder from which the values come back. */
   readonly persist?: string
@@ -33,14 +21,12 @@ export interface CopyPlan {
 }
 
 /** The view of a member, and the part of its `stats()` that concerns backups. */
-export interface CopyState {
+export interface MemberState {
   /** The sorted ids of the members in its view. */
   readonly members: readonly string[]
   readonly syncing: number
   readonly withoutBackup: number
   readonly records: number
-  readonly pulled: number
-  readonly pushed: number
 }
 
 /** The result of reading many keys. Keys with the right value are only counted. */
@@ -60,7 +46,7 @@ export interface JoinResult {
 /** A message to the parent: the keys for which this process has begun to call the origin. */
 export type OriginCalls = { readonly originCalls: readonly string[] }
 
-export type CopyCommands = typeof commands
+export type CrewCommands = typeof commands
 
 interface Thing {
   readonly key: string
@@ -71,16 +57,13 @@ interface Thing {
 const ORIGIN_MS = 5
 const KEYS_AT_ONCE = 100
 const CALLERS = 64
-const WATCH_MS = 100
 
 let mesh: Mesh | undefined
 let things: LoadingCache<Thing> | undefined
 /** Carts have no origin, so a lost cart stays lost. */
 let carts: Cache<readonly string[]> | undefined
-let plan: CopyPlan | undefined
+let plan: CrewPlan | undefined
 let reading: Load | undefined
-let watching: NodeJS.Timeout | undefined
-const readings: Reading[] = []
 const warnings: string[] = []
 let coldReads = 0
 let unreportedKeys: string[] = []
@@ -118,12 +101,8 @@ function withFirstError(error: unknown): Error {
   return new Error(`${error.message} The first of them: ${String([...error.errors.values()][0])}`)
 }
 
-function stats(): MeshStats {
-  return required(mesh).stats()
-}
-
 const commands = {
-  async create(newPlan: CopyPlan): Promise<string> {
+  async create(newPlan: CrewPlan): Promise<string> {
     plan = newPlan
     const { dir, backups, valueBytes, ...options } = newPlan
     mesh = await createMesh({ ...options, discovery: [local({ dir })] })
@@ -134,7 +113,7 @@ const commands = {
     return mesh.id
   },
   /** Joins as the deploy guide says. Then it adds `item` to an existing cart, and reads `keys`, which have a value. */
-  async join(newPlan: CopyPlan, cart: string, item: string, keys: readonly string[]): Promise<JoinResult> {
+  async join(newPlan: CrewPlan, cart: string, item: string, keys: readonly string[]): Promise<JoinResult> {
     await commands.create(newPlan)
     await required(mesh).ready({ warm: 0.9, timeout: '15s' })
     const members = required(mesh).members.length
@@ -154,27 +133,16 @@ const commands = {
   async ready(members: number, warm?: number): Promise<void> {
     await required(mesh).ready({ members, ...(warm === undefined ? {} : { warm }), timeout: '25s' } as object)
   },
-  async members(): Promise<readonly Member[]> {
-    return required(mesh).members
-  },
-  async state(): Promise<CopyState> {
-    const { partitionsSyncing, partitionsWithoutBackup, records, recordsPulledTotal, recordsPushedTotal } = stats()
+  async state(): Promise<MemberState> {
+    const { partitionsSyncing, partitionsWithoutBackup, records } = required(mesh).stats()
     return {
       members: required(mesh)
         .members.map(member => member.id)
         .sort(),
       syncing: partitionsSyncing,
       withoutBackup: partitionsWithoutBackup,
-      records,
-      pulled: recordsPulledTotal,
-      pushed: recordsPushedTotal
+      records
     }
-  },
-  async stats(): Promise<MeshStats> {
-    return stats()
-  },
-  async explain(key: string): Promise<unknown> {
-    return required(things).explain(key)
   },
   async warnings(): Promise<readonly string[]> {
     return warnings
@@ -207,12 +175,6 @@ const commands = {
       }
     }
     return { read: keys.length, wrong, failed }
-  },
-  async startReading(keys: readonly string[], perSecond: number): Promise<void> {
-    reading = new Load(perSecond, () => {
-      const key = keys[Math.floor(Math.random() * keys.length)] as string
-      return { key, done: readAndCheck(key) }
-    })
   },
   /** Reads only new keys, so that each read needs a load. */
   async startReadingCold(perSecond: number): Promise<void> {
@@ -247,23 +209,6 @@ const commands = {
   async cpuMs(): Promise<number> {
     const { user, system } = process.cpuUsage()
     return (user + system) / 1_000
-  },
-  /** From now on, records the number of transferred bytes. */
-  async watchTransfers(): Promise<void> {
-    clearInterval(watching)
-    readings.length = 0
-    watching = setInterval(
-      () =>
-        readings.push({
-          atMs: machineMs(),
-          bytes: stats().transferBytesTotal
-        }),
-      WATCH_MS
-    )
-  },
-  async transfers(): Promise<readonly Reading[]> {
-    clearInterval(watching)
-    return readings
   },
   async leave(deadlineMs: number): Promise<void> {
     await required(mesh).leave({ deadline: deadlineMs })
