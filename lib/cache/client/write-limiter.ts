@@ -9,6 +9,8 @@
  * key is waiting, a write queues behind it, whichever window that is. Otherwise a deleted value could come back:
  *
  *   A `set` waits for A ─ A crashes ─ a `delete` finds the window of B empty, and is applied ─ the `set` starts.
+ *
+ * Local writes, whose primary is this member, have a window too if they wait for backups. It limits only their number.
  */
 import { inThisContext } from '../../base/async.ts'
 import { recordName } from '../../base/bytes.ts'
@@ -19,7 +21,16 @@ import { DeadlineEntry, DeadlineQueue } from '../../cluster/rpc/deadlines.ts'
 import { BULK_FROM_BYTES } from '../../cluster/rpc/outbox.ts'
 import type { RecordKey } from '../../store/scan.ts'
 
+/** Maximum number of writes in flight to another primary, and of local ones. */
 const IN_FLIGHT_MAX = 16_384
+const LOCAL_IN_FLIGHT_MAX = 32_768
+/**
+ * Maximum number of writes that all other members together have in flight to one primary. With its local writes, they
+ * stay below the number that may wait there for backups (`replication/write-acks.ts`).
+ */
+const ALL_SENDERS_IN_FLIGHT_MAX = 65_536
+/** A sender's share of that in a very large mesh, where a smaller one would limit its throughput. */
+const SENDER_SHARE_MIN = 1_024
 /**
  * Maximum bytes in flight in one window, and in all windows: half of a lane, and half of all lanes together
  * (`cluster/rpc/outbox.ts`). Replies and replication need the rest.
@@ -38,17 +49,23 @@ const WINDOW_BYTES_MIN = 512 * 1024
 const WAITING_MAX = 131_072
 const WAITING_BYTES_MAX = 256 * 1024 ** 2
 
+/** Stands for this member as the primary of a write. */
+export const LOCAL = Symbol('local')
+export type Target = PeerId | typeof LOCAL
+
 /** The capacity that a write needs. */
 export interface Claim {
   readonly window: Window
-  /** The bytes that count against the window. 0 once the primary has received the write. */
+  /** The size of the write. 0 once the primary has received the write. */
   bytes: number
   /** When the write started, and the bytes in flight in its window then. Undefined if too few to estimate the speed. */
   began: { readonly atMs: number; readonly openBytes: number } | undefined
 }
 
 interface Window {
-  readonly primary: PeerId
+  /** Undefined for the window of local writes. */
+  readonly primary: PeerId | undefined
+  readonly openMax: number
   readonly waiting: SequenceMap<WaitingWrite>
   /**
    * The number of waiting writes, including those whose wait has ended but that have not started yet. A new write must
@@ -67,19 +84,22 @@ interface WaitingWrite extends DeadlineEntry {
 }
 
 export class WriteLimiter {
-  /** A window exists while it has open writes. */
+  readonly #local = emptyWindow(undefined, LOCAL_IN_FLIGHT_MAX)
+  /** The window of another primary exists while it has open writes. */
   readonly #small = new Map<PeerId, Window>()
   readonly #large = new Map<PeerId, Window>()
   /** The keys of the writes that `Window.late` counts, by record name. */
   readonly #lateKeys = new Map<string, { readonly window: Window; count: number }>()
   readonly #deadlines: DeadlineQueue<WaitingWrite>
   readonly #clock: Clock
+  readonly #memberCount: () => number
   #openBytes = 0
   #waitingBytes = 0
   #lastNumber = 0
 
-  constructor(clock: Clock) {
+  constructor(clock: Clock, memberCount: () => number) {
     this.#clock = clock
+    this.#memberCount = memberCount
     this.#deadlines = new DeadlineQueue(clock, write => this.#endWait(write, false))
   }
 
@@ -88,12 +108,9 @@ export class WriteLimiter {
     return this.#lateKeys.size === 0 ? undefined : this.#lateKeys.get(recordName(namespace, key))?.window
   }
 
-  /**
-   * `primary` is undefined if it is this member, or if there is none. Such a write needs no capacity, unless it has to
-   * queue behind an earlier write of its key.
-   */
-  claim(name: RecordKey, primary: PeerId | undefined, bytes: number): Claim | undefined {
-    const window = this.waitingIn(name) ?? (primary === undefined ? undefined : this.#windowOf(primary, bytes))
+  /** Without a `target`, a write needs no capacity, unless it has to queue behind an earlier write of its key. */
+  claim(name: RecordKey, target: Target | undefined, bytes: number): Claim | undefined {
+    const window = this.waitingIn(name) ?? (target === undefined ? undefined : this.#windowOf(target, bytes))
     return window && { window, bytes, began: undefined }
   }
 
@@ -128,8 +145,9 @@ export class WriteLimiter {
    */
   arrived(claim: Claim): void {
     this.#resize(claim)
-    claim.window.openBytes -= claim.bytes
-    this.#openBytes -= claim.bytes
+    const bytes = linkBytesOf(claim)
+    claim.window.openBytes -= bytes
+    this.#openBytes -= bytes
     claim.bytes = 0
     this.#beginWaiting(claim.window)
   }
@@ -138,7 +156,7 @@ export class WriteLimiter {
     const { window } = claim
     window.open--
     this.arrived(claim)
-    if (window.open > 0) return
+    if (window.open > 0 || window.primary === undefined) return
     for (const windows of [this.#small, this.#large])
       if (windows.get(window.primary) === window) windows.delete(window.primary)
   }
@@ -158,9 +176,10 @@ export class WriteLimiter {
    * to the others.
    */
   #takeCapacity(claim: Claim): boolean {
-    const { window, bytes } = claim
+    const { window } = claim
+    const bytes = linkBytesOf(claim)
     const bytesMax = this.#openBytes < IN_FLIGHT_BYTES_TOTAL_MAX ? window.bytesMax : BULK_FROM_BYTES
-    if (window.open >= IN_FLIGHT_MAX || window.openBytes >= bytesMax) return false
+    if (window.open >= window.openMax || window.openBytes >= bytesMax) return false
     window.open++
     window.openBytes += bytes
     this.#openBytes += bytes
@@ -193,13 +212,29 @@ export class WriteLimiter {
     else this.#lateKeys.delete(name)
   }
 
-  #windowOf(primary: PeerId, bytes: number): Window {
+  #windowOf(primary: Target, bytes: number): Window {
+    if (primary === LOCAL) return this.#local
     const windows = bytes > BULK_FROM_BYTES ? this.#large : this.#small
     let window = windows.get(primary)
     if (window === undefined) {
-      window = { primary, waiting: new SequenceMap(), late: 0, open: 0, openBytes: 0, bytesMax: IN_FLIGHT_BYTES_MAX }
+      window = emptyWindow(primary, senderShareOf(this.#memberCount()))
       windows.set(primary, window)
     }
     return window
   }
+}
+
+function emptyWindow(primary: PeerId | undefined, openMax: number): Window {
+  return { primary, openMax, waiting: new SequenceMap(), late: 0, open: 0, openBytes: 0, bytesMax: IN_FLIGHT_BYTES_MAX }
+}
+
+/** The number of writes that one member may have in flight to another primary. */
+function senderShareOf(memberCount: number): number {
+  const share = Math.floor(ALL_SENDERS_IN_FLIGHT_MAX / Math.max(1, memberCount - 1))
+  return Math.min(Math.max(share, SENDER_SHARE_MIN), IN_FLIGHT_MAX)
+}
+
+/** The bytes that count against the window. A local write uses no link. */
+function linkBytesOf({ window, bytes }: Claim): number {
+  return window.primary === undefined ? 0 : bytes
 }

@@ -1,6 +1,7 @@
 /** More writes at once than a link or a primary takes. They wait for capacity in order (requests.md Q11). */
 import { expect, it } from 'vitest'
 import type { Cluster } from '../../../lib/testing.ts'
+import { keysHeldBy } from '../../support/copied.ts'
 import { errorOf, keysOf, mesh, primaryOfKey, products, times, watch, withProducts } from '../../support/scenario.ts'
 
 const MEGABYTE = new Uint8Array(1_000_000)
@@ -86,4 +87,32 @@ it('a write does not pass a waiting one of its key if this member has become the
   await t.until(products(t, 0).has(last))
   await t.until(Promise.all([...writes, products(t, 0).set(last, 'later')]))
   expect((await t.until(products(t, 0).get(last))) === 'later').toBe(true)
+})
+
+it('150,000 local changes of one key wait for their backup in the order of their calls', {
+  tags: ['long']
+}, async () => {
+  const t = await withProducts(2, 9307)
+  const [key] = keysOf(t, 0, 1) as [string]
+  const count = 150_000
+  await t.until(Promise.all(times(count, i => products(t, 0).set(key, i, { backupAcks: i < count - 1 ? 'all' : 0 }))))
+  expect(await t.until(products(t, 1).get(key))).toBe(count - 1)
+})
+
+it.each([
+  ['a lone member', 1, {}],
+  ['a cache without backups', 2, { backups: 0 }]
+])('%s takes more local deletes at once than the queue holds', { tags: ['long'] }, async (_, size, ofCache) => {
+  const t = await withProducts(size, 9308, ofCache)
+  const [key] = keysOf(t, 0, 1) as [string]
+  await t.until(Promise.all(times(170_000, () => products(t, 0).delete(key))))
+  expect(mesh(t, 0).stats().requestsOverloadedTotal).toBe(0)
+})
+
+it('the bursts of ten members to one primary all wait for a slow backup', { tags: ['long'] }, async () => {
+  const t = await withProducts(10, 9309)
+  const [key] = keysHeldBy(t, 1, 0, 1) as [string]
+  t.slow(1, 100)
+  await t.until(Promise.all(t.meshes.flatMap((_, index) => times(14_000, i => products(t, index).set(key, i)))))
+  expect(mesh(t, 0).stats().writesUnderReplicatedTotal).toBe(0)
 })

@@ -28,7 +28,7 @@ beforeEach(() => {
     sent.push({ peer, keys: changes.map(({ change }) => change.key), timeoutMs, part: onPart, end })
   }
   const deps = { clock, client: { begin, requesting: new Signal() }, timeoutMs: 2_000, tracing: noTracing }
-  batcher = new WriteBatcher(deps as unknown as WriteBatcherDeps, new WriteLimiter(clock))
+  batcher = new WriteBatcher(deps as unknown as WriteBatcherDeps, new WriteLimiter(clock, () => 2))
 })
 
 /** Returns the results until now; a later one is added. */

@@ -1,7 +1,7 @@
 /** The limits of the windows, and the order of writes within a turn. */
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { beforeEach, expect, it } from 'vitest'
-import { type Claim, WriteLimiter } from '../../../../lib/cache/client/write-limiter.ts'
+import { type Claim, LOCAL, type Target, WriteLimiter } from '../../../../lib/cache/client/write-limiter.ts'
 import { ManualClock } from '../../cluster/rpc/manual-clock.ts'
 
 const SMALL = 100
@@ -9,16 +9,18 @@ const LARGE = 8 * 1024 ** 2
 
 const context = new AsyncLocalStorage<string>()
 let limiter: WriteLimiter
+let memberCount: number
 let begun: string[]
 let refused: string[]
 
 beforeEach(() => {
-  limiter = new WriteLimiter(new ManualClock())
+  memberCount = 3
+  limiter = new WriteLimiter(new ManualClock(), () => memberCount)
   begun = []
   refused = []
 })
 
-function write(key: string, bytes: number, primary = 'a'): Claim {
+function write(key: string, bytes: number, primary: Target = 'a'): Claim {
   const name = { namespace: 'n', key }
   const claim = limiter.claim(name, primary, bytes) as Claim
   if (limiter.take(claim)) begun.push(key)
@@ -69,4 +71,20 @@ it('a write begins in the context of its caller, so that its trace goes on', asy
   limiter.ended(first)
   await Promise.resolve()
   expect(begun.at(-1)).toBe('caller')
+})
+
+it('the bytes of local writes count against no window', () => {
+  for (let i = 0; i < 20; i++) write(`local-${i}`, LARGE, LOCAL)
+  fill()
+  expect(begun).toHaveLength(22)
+})
+
+it.each([
+  [5, 16_384],
+  [9, 8_192],
+  [200, 1_024]
+])('each of %i members has %i writes in flight to a primary', (count, inFlight) => {
+  memberCount = count
+  for (let i = 0; i <= inFlight; i++) write(`k${i}`, SMALL)
+  expect(begun).toHaveLength(inFlight)
 })
