@@ -219,6 +219,80 @@ describe('while a member hangs', () => {
   })
 })
 
+describe('a soft invalidateTag of the mesh', () => {
+  const tagged = { tags: (_: Row, key: string) => ['all', key] }
+
+  it('reaches the values of a member that hangs, although the others hold none at the moment', async () => {
+    assumeLackOfMemory()
+    const { t, rowsOf } = await startMesh(13_214, tagged)
+    const keys = keysOf(t, 1, 20)
+    await t.until(rowsOf(0).getMany(keys))
+    await t.run('1s')
+    t.pause(1)
+    await t.until(mesh(t, 0).invalidateTag('all', { soft: true, timeout: '10s' }))
+    t.resume(1)
+    await t.run('15s')
+    expect(await t.until(rowsOf(2).hasMany(keys))).toEqual(keys.map(() => false))
+  })
+
+  it('reaches the values in the files of a member that starts later than the others', async () => {
+    assumeLackOfMemory()
+    const { t, rowsOf } = await startMesh(13_217, tagged, { options: { persist: 'cache' } })
+    const keys = KEYS.slice(0, 60)
+    await t.until(rowsOf(0).getMany(keys))
+    await t.run('3s')
+    for (const index of [0, 1, 2]) t.crash(index)
+    for (const index of [0, 2]) t.restart(index)
+    await t.run('15s')
+    await t.until(mesh(t, 0).invalidateTag('all', { soft: true }))
+    t.restart(1)
+    await t.run('15s')
+    expect(await t.until(rowsOf(2).hasMany(keys))).toEqual(keys.map(() => false))
+  })
+
+  it.each([
+    { when: 'all caches lack memory', lacksMemory: true, fault: () => {} },
+    { when: 'all caches lack memory, and a member has crashed', lacksMemory: true, fault: (t: Cluster) => t.crash(1) },
+    { when: 'a member hangs', lacksMemory: false, fault: (t: Cluster) => t.pause(1) }
+  ])('removes no value with other tags if $when', { tags: ['long'] }, async ({ lacksMemory, fault }) => {
+    if (lacksMemory) assumeLackOfMemory()
+    const names = times(20, i => `cache-${i}`)
+    const start = (member: Mesh): void => {
+      for (const name of names) member.cache(name, { ttl: '1h', load: () => rowOf(1), ...tagged })
+    }
+    const t = await formed(3, { seed: 13_215, start })
+    fault(t)
+    await t.run('10s')
+    const keys = KEYS.slice(0, 10)
+    const caches = names.map(name => mesh(t, 0).cache(name))
+    await t.until(Promise.all(caches.map(cache => cache.getMany(keys))))
+    const unrelated = times(2_000, i => `unrelated-${i}`)
+    for (let from = 0; from < unrelated.length; from += 50)
+      await t.until(mesh(t, 2).invalidateTag(unrelated.slice(from, from + 50), { soft: true }))
+    const present = await t.until(Promise.all(caches.map(cache => cache.hasMany(keys))))
+    expect(present.flat().filter(Boolean)).toHaveLength(names.length * keys.length)
+  })
+})
+
+it('a leave evicts no sessions for the values without backups that it hands over', { tags: ['long'] }, async () => {
+  const row = new Uint8Array(16_384)
+  const start = (member: Mesh): void => {
+    member.cache('sessions', { ttl: '1d', near: false })
+    member.cache('rows', { ttl: '1h', near: false, load: () => row })
+  }
+  const t = await formed(2, { seed: 13_216, start, options: { memory: '8mb' } })
+  await t.run('5s')
+  const [sessions, rows] = [mesh(t, 1).cache('sessions'), mesh(t, 1).cache('rows')]
+  // The sessions take 30 % of each store, and the rows need 150 % of both.
+  const ids = times(2_000, i => `session-${i}`)
+  await t.until(sessions.setMany(ids.map(id => [id, 'x'.repeat(1_000)])))
+  for (let round = 0; round < 100; round++)
+    await t.until(rows.getMany(times(50, () => `row-${t.random.integer(1_350)}`)))
+  await t.until(mesh(t, 0).leave())
+  await t.run('5s')
+  expect((await t.until(sessions.hasMany(ids))).filter(Boolean)).toHaveLength(ids.length)
+})
+
 it('a write of another region has a backup, although it replaces a value without one', async () => {
   assumeLackOfMemory()
   const options = (index: number) => ({ region: index < 2 ? 'eu' : 'us' })
