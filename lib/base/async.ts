@@ -115,22 +115,25 @@ export function unlessAborted<T>(signal: AbortSignal | undefined, work: () => Pr
 }
 
 /**
- * The number of callers in this process that are waiting for a mesh. The timers of a mesh do not keep a process alive,
- * but some calls complete only through a timer. An idle process therefore checks `hasCallers` before it exits.
+ * The number of callers in this process that are waiting for a mesh, including the listeners of topics. The sockets and
+ * timers of a mesh do not keep a process alive, so its callers have to.
  */
 let callerCount = 0
+let onCallersChanged = (_hasCallers: boolean): void => {}
 let isTimeVirtual = false
 
-export function hasCallers(): boolean {
-  return callerCount > 0 && !isTimeVirtual
+/** Sets the function that is called when the first caller begins to wait, and when the last one has finished. */
+export function watchCallers(listener: (hasCallers: boolean) => void): void {
+  if (!isTimeVirtual) onCallersChanged = listener
 }
 
 export function callerBegan(): void {
-  callerCount++
+  if (callerCount++ === 0) onCallersChanged(true)
 }
 
 export function callersEnded(count: number): void {
   callerCount -= count
+  if (callerCount === 0) onCallersChanged(false)
 }
 
 /** Counts the caller of a promise until the promise settles. */
@@ -144,5 +147,7 @@ const callerEnded = (): void => callersEnded(1)
 
 /** Stops waiting callers from keeping the process alive, because virtual time may never advance. */
 export function useVirtualTime(): void {
+  onCallersChanged(false)
+  onCallersChanged = () => {}
   isTimeVirtual = true
 }

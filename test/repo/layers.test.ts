@@ -125,6 +125,8 @@ describe('the source code', () => {
       .filter(file => file.startsWith('integrations/'))
       .flatMap(file => importsOf(file).map(to => [file, to] as const))
       .filter(([, to]) => to !== 'index.ts' && !to.startsWith('integrations/'))
+      // Its member runs in a thread, which gets no signals. A process has only one listener for them.
+      .filter(([file, to]) => file !== 'integrations/register/register.ts' || to !== 'adapters/process-end.ts')
     expect(wrong).toEqual([])
   })
 

@@ -20,7 +20,7 @@ import { Resolver } from 'node:dns/promises'
 import { readFile } from 'node:fs/promises'
 import { isIP } from 'node:net'
 import { setTimeout } from 'node:timers/promises'
-import { unlessAborted } from '../../base/async.ts'
+import { orAborted } from '../../base/async.ts'
 import { refuse } from '../../base/errors.ts'
 import { formatAddress } from '../../base/ports/address.ts'
 import { type DiscoverySource, remakeable } from '../../base/ports/discovery.ts'
@@ -84,7 +84,7 @@ export function dnsSource(name: string, o: { port: number }, system: DnsSystem):
   return {
     name: `dns ${name}`,
     async find({ signal, warn }) {
-      const found = await unlessAborted(signal, () => findAddresses(name, o.port, system, signal))
+      const found = await orAborted(signal, () => findAddresses(name, o.port, system, signal))
       warnAtMs = found.length > 0 ? undefined : (warnAtMs ?? system.monotonic() + EMPTY_MS_MAX)
       if (warnAtMs === undefined || system.monotonic() < warnAtMs) return found
       warnAtMs = Number.POSITIVE_INFINITY

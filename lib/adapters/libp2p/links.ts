@@ -22,7 +22,7 @@
 import { once } from 'node:events'
 import { clearTimeout, setTimeout } from 'node:timers'
 import type { Connection } from '@libp2p/interface'
-import { unlessAborted } from '../../base/async.ts'
+import { orAborted } from '../../base/async.ts'
 import {
   type Address,
   ConnectTimeout,
@@ -137,7 +137,7 @@ export class Libp2pLinks {
     const { stopped } = this.#host
     const candidate = this.#candidates.get(connection)
     const reason =
-      candidate === undefined ? 'the connection has closed' : await unlessAborted(stopped, () => decisionOf(candidate))
+      candidate === undefined ? 'the connection has closed' : await orAborted(stopped, () => decisionOf(candidate))
     if (this.#hasLinkLike(connection)) return
     throw reason === TOO_SLOW ? new ConnectTimeout() : new Error(`no link to ${connection.remotePeer}: ${reason}`)
   }

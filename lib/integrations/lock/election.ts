@@ -8,6 +8,7 @@ import { pause } from './pause.ts'
 const POLL_MS = 250
 /** A leader that has stepped down waits longer than the others poll, so that one of them takes over. */
 const AFTER_TERM_MS = 1_000
+const DAY_MS = 86_400_000
 
 /** This process as a candidate for leader. */
 export interface Leadership extends AsyncDisposable {
@@ -67,11 +68,14 @@ export class Election implements Leadership {
     const stopWatching = this.#mesh.on('view', () => {
       if (this.#mesh.state !== 'ready') this.#stopping.abort()
     })
+    // A leader may wait for nothing but the end of its term, and the timers of its lease are unreferenced.
+    const keepAlive = setInterval(() => {}, DAY_MS)
     while (!signal.aborted && this.#mesh.state === 'ready') {
       const lock = await this.#tryAcquire()
       if (lock !== undefined) await this.#serve(lock)
       await pause(lock === undefined ? POLL_MS : AFTER_TERM_MS, signal)
     }
+    clearInterval(keepAlive)
     stopWatching()
   }
 

@@ -13,8 +13,8 @@
 import cluster from 'node:cluster'
 import { basename } from 'node:path'
 import { isMainThread } from 'node:worker_threads'
+import { atExit, beforeTermination } from '../../adapters/process-end.ts'
 import { WrongUsage } from '../cli/call.ts'
-import { beforeProcessEnds } from './before-end.ts'
 import { environment, optionsIn, setVariable } from './environment.ts'
 import { MemberThread } from './member-thread.ts'
 import { inheritsServer, partsOf, redisVariablesIn } from './redis-variables.ts'
@@ -47,5 +47,6 @@ function register(): void {
   const thread = new MemberThread(optionsIn(env), env)
   const parts = partsOf(thread.waitForUrl())
   for (const { name, part } of variables) setVariable(name, parts[part])
-  beforeProcessEnds(() => thread.leave())
+  atExit(() => thread.leave())
+  beforeTermination(() => thread.leave())
 }

@@ -56,7 +56,7 @@ export class Census {
   readonly #open = new Map<number, (member: string, counts: Counts | null) => void>()
   #lastId = 0
   #stopAnswering: (() => void) | undefined
-  #isListeningForAnswers = false
+  #stopListening: (() => void) | undefined
 
   constructor(mesh: Mesh) {
     this.#mesh = mesh
@@ -90,7 +90,9 @@ export class Census {
   async #requestCounts(question: Question): Promise<(Counts | null)[]> {
     const awaited = new Set(this.#others())
     if (awaited.size === 0) return []
-    this.#listenForAnswers()
+    this.#stopListening ??= this.#answersTo(this.#mesh.id).on(([id, counts], from) =>
+      this.#open.get(id)?.(from.id, counts)
+    )
     const id = ++this.#lastId
     const untilMs = performance.now() + WAIT_MS_MAX
     const answers: (Counts | null)[] = []
@@ -106,14 +108,16 @@ export class Census {
       }, CHECK_EVERY_MS)
     })
     clearInterval(timer)
-    this.#open.delete(id)
+    this.#closeRequest(id)
     return answers
   }
 
-  #listenForAnswers(): void {
-    if (this.#isListeningForAnswers) return
-    this.#answersTo(this.#mesh.id).on(([id, counts], from) => this.#open.get(id)?.(from.id, counts))
-    this.#isListeningForAnswers = true
+  /** The listener ends with the last request, because it would keep the process alive after its server has closed. */
+  #closeRequest(id: number): void {
+    this.#open.delete(id)
+    if (this.#open.size > 0) return
+    this.#stopListening?.()
+    this.#stopListening = undefined
   }
 
   #others(): string[] {
