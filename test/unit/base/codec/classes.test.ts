@@ -67,6 +67,11 @@ describe('an instance of a declared class', () => {
     expect(roundTrip({ time }, { DateTime: entry }).time.equals(time)).toBe(true)
   })
 
+  it('may be a Sequelize instance without included models', () => {
+    const row = Object.assign(new Product(), { dataValues: { id: 1 }, _options: { raw: true } })
+    expect(roundTrip(row, { Product })).toStrictEqual(row)
+  })
+
   it('is stored under the name of its entry', () => {
     class Renamed {}
     expect(codecOf({ Product: Renamed }).decode(codecOf({ Product }).encode(new Product(), AT))).toBeInstanceOf(Renamed)
@@ -81,12 +86,24 @@ describe('an instance is refused', () => {
     )
   })
 
-  it('with the advice to use lean() if it is a Mongoose document', () => {
-    class Model {
-      readonly $__ = {}
-      readonly _doc = {}
-    }
-    expect(refusalWith(new Model(), {})).toContain('query with lean(), and add ObjectId to the option `classes`')
+  it.each([
+    ['Mongoose', { $__: {}, _doc: {} }, 'query with lean(), and add ObjectId to the option `classes`'],
+    ['MikroORM', { __meta: {}, __helper: {} }, 'store wrap(entity).toObject()'],
+    ['Sequelize', { dataValues: {}, _options: { include: [] } }, 'store instance.get({ plain: true })']
+  ])('with the advice for %s, declared or not, unless it has a codec', (_, internals, advice) => {
+    const row = Object.assign(new Product(), internals)
+    expect(refusalWith(row, {})).toContain(advice)
+    expect(refusalWith(row, { Product })).toContain(advice)
+    const entry = classCodec(Product, { encode: ({ name }) => name, decode: () => new Product() })
+    expect(roundTrip(row, { Product: entry })).toStrictEqual(new Product())
+  })
+
+  it('as a namesake if the declared class is another copy of its own', () => {
+    const classes = { ObjectId: class {} }
+    const advice = 'value is an ObjectId, but the option `classes` has another class of that name'
+    expect(refusalWith(new ObjectId(), classes)).toContain(advice)
+    const ofCache = codecWith(new ClassTable({}, new ClassTable(classes)))
+    expect(refusalOf(() => ofCache.encode(new ObjectId(), AT)).message).toContain(advice)
   })
 
   it.each([
