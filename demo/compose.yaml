@@ -51,4 +51,3 @@ services:
           discovery: [seeds('cache-1:7700,cache-2:7700,cache-3:7700')]
         })
         createServer(dashboard(mesh)).listen(3000)
-        process.once('SIGTERM', () => mesh.leave().then(() => process.exit()))

@@ -56,8 +56,8 @@ export interface MeshModuleAsyncOptions extends Pick<ModuleMetadata, 'imports'> 
 }
 
 /**
- * A Nest module that provides `CACHE_MANAGER` and `MESH`. It leaves the mesh when the application shuts down, which
- * requires `app.close()` or `enableShutdownHooks()`.
+ * A Nest module that provides `CACHE_MANAGER` and `MESH`. With `app.close()` or `enableShutdownHooks()`, it leaves the
+ * mesh once the server has closed. Otherwise the mesh leaves by itself when the process ends.
  */
 export class MeshModule {
   readonly #mesh: Mesh

@@ -56,7 +56,7 @@ it('the shop of the page keeps one price in two processes, and its values when o
 
   const queries = output.split('asks the database').length
   first.kill('SIGTERM')
-  expect(await once(first, 'exit')).toEqual([0, null])
+  expect(await once(first, 'exit')).toEqual([null, 'SIGTERM'])
   expect(await price(port + 1)).toEqual({ id: 'lamp', price: 25 })
   expect(output.split('asks the database')).toHaveLength(queries)
 })

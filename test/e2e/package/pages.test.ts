@@ -22,6 +22,7 @@ const END_MS_MAX = 90_000
 /** Most of a program's time is spent waiting for its mesh. */
 const PROGRAMS_AT_ONCE = 4
 const GETTING_STARTED = 'lib/docs/start/getting-started.md'
+const DEPLOYMENT = 'lib/docs/operations/deploy.md'
 
 const SURROUNDINGS = `
 declare global {
@@ -59,8 +60,8 @@ globalThis.app = {
 }
 `
 
-/** The example of the README neither prints its result nor leaves the mesh. */
-const README_END = `console.log(product.name) // Product 42\nawait mesh.leave()\n`
+/** The example of the README does not print its result. */
+const README_END = `console.log(product.name) // Product 42\n`
 
 interface Block {
   readonly page: string
@@ -134,12 +135,15 @@ describe('the code on the pages', () => {
     expect(run).not.toThrow()
   })
 
-  it('serves a request and exits on SIGTERM behind a busy proxy and with an open timer, in the first server', async () => {
-    const program = start(blocks.findIndex(({ page, code }) => page === GETTING_STARTED && code.includes('app.listen')))
+  it.for([
+    { page: GETTING_STARTED, end: { code: null, signal: 'SIGTERM' } },
+    { page: DEPLOYMENT, end: { code: 0, signal: null } }
+  ])('serves a request and ends on SIGTERM behind a busy proxy and with an open timer, in $page', async server => {
+    const program = start(blocks.findIndex(({ page, code }) => page === server.page && code.includes('app.listen')))
     const served = await program.line('served')
     expect(served).toBe('served {"id":"42","name":"Product 42"}')
     program.child.kill('SIGTERM')
-    expect(await program.end()).toEqual({ code: 0, signal: null })
+    expect(await program.end()).toEqual(server.end)
   })
 
   it('runs to its end, and prints what its comments say', async () => {
