@@ -9,6 +9,7 @@
  */
 import type { Awaitable, Duration, Mesh } from '../index.ts'
 import { Election, type Leadership } from './lock/election.ts'
+import { keepAliveDuring } from './lock/keep-alive.ts'
 import type { Lease, Lock } from './lock/lease.ts'
 import { LockTable } from './lock/lock-table.ts'
 import { checkCall, checkOptions, durationMs, LEASE, minMembersOf, signalOf, TICK, WAIT } from './lock/options.ts'
@@ -136,7 +137,7 @@ export function createLocks(mesh: Mesh, options?: LocksOptions): Locks {
       const { ttl, wait, signal } = checkCall('once', { name, work }, options, ['ttl', 'wait', 'signal'])
       const terms = { ttlMs: durationMs(TICK, ttl), waitMs: durationMs(WAIT, wait), signal: signalOf(signal) }
       const isClaimed = await table.claimTick(name, terms)
-      if (isClaimed) await work()
+      if (isClaimed) await keepAliveDuring(work)
       return isClaimed
     }
   }

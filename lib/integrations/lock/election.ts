@@ -1,6 +1,7 @@
 /** `lead`: leader election. The leader is the holder of a lock, and the other candidates poll until it is free. */
 import { once } from 'node:events'
 import type { Awaitable, Mesh } from '../../index.ts'
+import { keepAliveDuring } from './keep-alive.ts'
 import type { HeldLock, Lease } from './lease.ts'
 import type { LockTable } from './lock-table.ts'
 import { pause } from './pause.ts'
@@ -8,7 +9,6 @@ import { pause } from './pause.ts'
 const POLL_MS = 250
 /** A leader that has stepped down waits longer than the others poll, so that one of them takes over. */
 const AFTER_TERM_MS = 1_000
-const DAY_MS = 86_400_000
 
 /** This process as a candidate for leader. */
 export interface Leadership extends AsyncDisposable {
@@ -69,13 +69,13 @@ export class Election implements Leadership {
       if (this.#mesh.state !== 'ready') this.#stopping.abort()
     })
     // A leader may wait for nothing but the end of its term, and the timers of its lease are unreferenced.
-    const keepAlive = setInterval(() => {}, DAY_MS)
-    while (!signal.aborted && this.#mesh.state === 'ready') {
-      const lock = await this.#tryAcquire()
-      if (lock !== undefined) await this.#serve(lock)
-      await pause(lock === undefined ? POLL_MS : AFTER_TERM_MS, signal)
-    }
-    clearInterval(keepAlive)
+    await keepAliveDuring(async () => {
+      while (!signal.aborted && this.#mesh.state === 'ready') {
+        const lock = await this.#tryAcquire()
+        if (lock !== undefined) await this.#serve(lock)
+        await pause(lock === undefined ? POLL_MS : AFTER_TERM_MS, signal)
+      }
+    })
     stopWatching()
   }
 
