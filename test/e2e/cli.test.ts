@@ -227,7 +227,7 @@ describe('a mistake gets one line that says what to do', () => {
     }
     const start = async (name: string): Promise<ChildProcess> => {
       const entry = JSON.stringify(resolve(PROGRAM, '../index.js'))
-      const code = `require(${entry}).createMesh({ name: '${name}' }).then(() => console.log())`
+      const code = `require(${entry}).createMesh({ name: '${name}', autoLeave: false }).then(() => console.log())`
       const child = spawn(process.execPath, ['-e', code], { env: plainEnv(dir) })
       onTestFinished(() => void child.kill('SIGKILL'))
       await once(child.stdout, 'data')

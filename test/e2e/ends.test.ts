@@ -42,8 +42,6 @@ function isNetwork(script: string): boolean {
   return /\/adapters\/libp2p\/|node_modules\/(@libp2p|libp2p|@chainsafe|@multiformats)\//.test(script)
 }
 
-const SOCKETS = ['TCPServerWrap', 'TCPSocketWrap', 'PipeServerWrap', 'UDPWRAP']
-
 describe('a mesh alone in its process', () => {
   it('opens no socket, loads no libp2p, and lets the process exit without leave()', async () => {
     const report = await runShortLife({ options: { name: 'shop', listen: false }, leave: false })
@@ -90,8 +88,7 @@ describe('a mesh alone in its process', () => {
       { options: { name: 'shop', listen: '127.0.0.1:0' }, leave: true },
       { VITEST: 'true' }
     )
-    // This also proves that the tests above would notice a socket and libp2p.
-    expect(report.resources.filter(name => SOCKETS.includes(name))).toEqual(['TCPServerWrap'])
+    // This also proves that the tests above would notice libp2p.
     expect(report.scripts.filter(isNetwork).length).toBeGreaterThan(0)
   })
 })

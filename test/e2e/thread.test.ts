@@ -126,10 +126,6 @@ describe('an application whose keys have a thread', () => {
     expect(ran.code).toBe(code)
   })
 
-  it('keeps its process alive until it leaves', { tags: ['long'] }, async () => {
-    expect(await run('stay')).toEqual({ code: 0, output: 'value\nstill open\n' })
-  })
-
   it('announces the given host for both members, and links them even if that host does not answer', async () => {
     expect((await run('announce')).output).toMatch(/^(\S+\]) at 127\.0\.0\.2:\d+, \1\/thread at 127\.0\.0\.2:\d+\n$/)
   })

@@ -35,14 +35,6 @@ function delayJoin(thread: Worker, mayHear: () => Promise<unknown>): void {
 }
 
 const cases: Record<string, () => Promise<unknown>> = {
-  stay: async () => {
-    await start()
-    // This timer does not keep the process alive, so it fires only if the mesh does.
-    setTimeout(() => {
-      console.log('still open')
-      process.exit()
-    }, 100).unref()
-  },
   exit: async () => {
     await start()
     process.exit(3)
@@ -98,7 +90,10 @@ const cases: Record<string, () => Promise<unknown>> = {
     const codes: string[] = []
     mesh.on('warning', ({ code }) => codes.push(code))
     addresses.push('127.0.0.1:1')
+    // Waiting for a round of discovery is no work that keeps a process alive.
+    const keepAlive = setInterval(() => {}, 60_000)
     for (let i = 0; i < 5 && !codes.includes('CACHEMESH_ALONE'); i++) await once(rounds, 'round')
+    clearInterval(keepAlive)
     console.log(codes.join())
     await mesh.leave()
   },

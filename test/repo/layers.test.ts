@@ -30,8 +30,10 @@ const LEVELS = [
   'base'
 ]
 const ROOT_FILES = ['create.ts', 'data-thread.ts', 'index.ts', 'testing.ts']
+/** Its member runs in a thread, which gets no signals. It shares the one listener that a process has for them. */
+const REGISTER = 'integrations/register/register.ts'
 /** They connect the core with Node. */
-const WITH_ADAPTERS = ['create.ts', 'data-thread.ts', 'testing.ts']
+const WITH_ADAPTERS = ['create.ts', 'data-thread.ts', 'testing.ts', REGISTER]
 /** None of these folders imports another one. The core lies below them, so it imports none of them. */
 const FEATURES = readdirSync(join(LIB, 'features')).filter(name => !name.endsWith('.ts'))
 const FILES_PER_FOLDER_MAX = 22
@@ -125,8 +127,7 @@ describe('the source code', () => {
       .filter(file => file.startsWith('integrations/'))
       .flatMap(file => importsOf(file).map(to => [file, to] as const))
       .filter(([, to]) => to !== 'index.ts' && !to.startsWith('integrations/'))
-      // Its member runs in a thread, which gets no signals. A process has only one listener for them.
-      .filter(([file, to]) => file !== 'integrations/register/register.ts' || to !== 'adapters/process-end.ts')
+      .filter(([file, to]) => file !== REGISTER || to !== 'adapters/process-end.ts')
     expect(wrong).toEqual([])
   })
 

@@ -113,7 +113,9 @@ function run(program: string, args: readonly string[], cwd: string) {
 
 /** Without the variables of the test runner, with which a mesh would stay alone. Members meet in the `TMPDIR`. */
 function userEnv(dir: string): NodeJS.ProcessEnv {
-  const kept = Object.entries(process.env).filter(([name]) => !/^(VITEST|NODE_|TEST$|DEV$|PROD$|MODE$)/.test(name))
+  const kept = Object.entries(process.env).filter(
+    ([name]) => !/^(VITEST|NODE_(?!EXTRA_CA_CERTS)|TEST$|DEV$|PROD$|MODE$)/.test(name)
+  )
   return { ...Object.fromEntries(kept), TMPDIR: dir, NEXT_TELEMETRY_DISABLED: '1' }
 }
 

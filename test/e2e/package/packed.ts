@@ -94,6 +94,6 @@ export class Consumer {
 
 /** The environment without the variables of the test runner and of npm. */
 function userEnv(): NodeJS.ProcessEnv {
-  const toolVariables = /^(VITEST|JEST|NODE_|npm_|TEST$|DEV$|PROD$|MODE$|BASE_URL$|SSR$)/
+  const toolVariables = /^(VITEST|JEST|NODE_(?!EXTRA_CA_CERTS)|npm_|TEST$|DEV$|PROD$|MODE$|BASE_URL$|SSR$)/
   return Object.fromEntries(Object.entries(process.env).filter(([name]) => !toolVariables.test(name)))
 }
