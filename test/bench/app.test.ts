@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { promisify } from 'node:util'
 import { describe, expect, it } from 'vitest'
-import { DEFAULT_CACHE_NAMES } from './app/caches.ts'
+import { type CacheName, DEFAULT_CACHE_NAMES } from './app/caches.ts'
 import { DECIMALS, figuresOf, type Measurement } from './app/figures.ts'
 import type { Phase } from './app/options.ts'
 import { StalenessChecker } from './app/staleness.ts'
@@ -157,23 +157,24 @@ describe('the command', { tags: ['long'] }, () => {
     })
   })
 
-  it.skipIf(!hasRedis)('measures every contender, and no request fails', async () => {
+  const VARIANTS: readonly CacheName[] = ['ioredis-wait', 'bentocache-defaults']
+
+  it.skipIf(!hasRedis).each([
+    { what: 'the default contenders', only: [], names: DEFAULT_CACHE_NAMES },
+    { what: 'the variants of Redis and BentoCache', only: ['--only', VARIANTS.join()], names: VARIANTS }
+  ])('measures $what, and no request fails', async ({ only, names }) => {
     const file = join(mkdtempSync(join(tmpdir(), 'app-')), 'figures.json')
     const sizes = '--members 2 --keys 20 --callers 2 --warm 0 --rounds 2 --seconds 0.1'.split(' ')
-    await bench(...sizes, '--phases', 'max:writes=0,50:write=delete:render=1', '--json', file)
+    await bench(...only, ...sizes, '--phases', 'max:writes=0,50:write=delete:render=1', '--json', file)
 
     type Rows = { contender: string; medians: Record<string, number> }[]
     const cases: { rows: Rows }[] = JSON.parse(readFileSync(file, 'utf8')).sections[0].cases
-    expect(cases.map(({ rows }) => rows.map(row => row.contender))).toEqual([
-      DEFAULT_CACHE_NAMES,
-      DEFAULT_CACHE_NAMES,
-      DEFAULT_CACHE_NAMES
-    ])
+    expect(cases.map(({ rows }) => rows.map(row => row.contender))).toEqual([names, names, names])
     const [readOnly, , memory] = cases.map(({ rows }) => rows) as [Rows, Rows, Rows]
     for (const { contender, medians } of readOnly) {
       expect(medians['CPU µs'], contender).toBeGreaterThan(0)
       expect(medians['stale reads'], contender).toBe(0)
-      expect(medians['% in process'] !== 0, contender).toBe(contender !== 'ioredis')
+      expect(medians['% in process'] !== 0, contender).toBe(!contender.startsWith('ioredis'))
     }
     for (const { contender, medians } of memory) expect(medians['RSS MB'], contender).toBeGreaterThan(0)
   })
