@@ -105,7 +105,8 @@ export class HeldLock implements Lock {
 
   #extendFrom(requestedAtMs: number): void {
     const { ttlMs } = this.#grant
-    const after = (untilMs: number, run: () => void) => setTimeout(run, untilMs - performance.now()).unref()
+    const after = (untilMs: number, run: () => void) =>
+      setTimeout(run, Math.max(0, untilMs - performance.now())).unref()
     this.#validUntilMs = requestedAtMs + ttlMs * (1 - MARGIN_SHARE)
     this.#renewalError = undefined
     clearTimeout(this.#expiry)
