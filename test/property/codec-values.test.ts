@@ -18,7 +18,7 @@ it('decodes every supported value into memory of its own', () => {
   )
 })
 
-it('decodes a row alike before and after msgpackr has compiled its readers, with its keys in their order', () => {
+it('decodes a row alike before and after its readers are compiled, with its keys in their order', () => {
   fc.assert(
     fc.property(row, original => {
       const bytes = defaultCodec.encode(original, AT)

@@ -10,7 +10,14 @@ const HEADS = [0xc1, 0xc4, 0xc5, 0xc6, 0xc7, 0xc8, 0xc9, 0xd9, 0xda, 0xdb, 0xdc,
 /** Types of extensions that msgpackr knows. */
 const EXTENSIONS = [0x00, 0x42, 0x62, 0x65, 0x69, 0x70, 0x72, 0x73, 0x74, 0x78, 0xff]
 /** Each of these begins an array or a map, so many in a row are nested. */
-const NESTING = [[0x91], [0xdc, 0xff, 0xff], [0xdd, 0, 0xff, 0xff, 0xff], [0x81, 0xa1, 0x61], [0xdd, 0, 0, 0, 9]]
+const NESTING = [
+  [0x91],
+  [0x9f],
+  [0xdc, 0xff, 0xff],
+  [0xdd, 0, 0xff, 0xff, 0xff],
+  [0x81, 0xa1, 0x61],
+  [0xdd, 0, 0, 0, 9]
+]
 const DEPTH_MAX = 4
 const FIELD_NAMES = ['a', 'b', 'c', 'd', 'id', 'content-type', 'constructor', 'toJSON', '__keys__']
 /** If one of these runs as code, it sets `globalThis.hacked`. */
@@ -78,7 +85,7 @@ export function hostileRecords(dice: Dice, victim: Uint8Array): Uint8Array {
   const victimsList = bytes.toString('latin1', 8, 8 + bytes.readUInt16BE(2))
   const list = dice.chance(0.4) ? victimsList : hostileList(dice)
   const fieldCounts = list.split(';').map(shape => shape.split(',').length)
-  // With this many records, msgpackr compiles a reader.
+  // With this many records, the decoder compiles a reader.
   const records = Array.from({ length: 5 }, () => hostileRecord(dice, fieldCounts))
   return concat(shapesHeader(list, dice.chance(0.7) ? hash : dice.below(2 ** 32)), Uint8Array.of(0x95), ...records)
 }

@@ -1,10 +1,11 @@
-/** What the codec leaves in its process, and what the process can do to the codec. The last tests change msgpackr for good. */
+/** What the codec leaves in its process, and what the process can do to the codec. The last tests change both for good. */
 import { deepStrictEqual } from 'node:assert'
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import { addExtension } from 'msgpackr'
 import { afterEach, expect, it, vi } from 'vitest'
-import { defaultCodec } from '../../../../lib/base/codec/values.ts'
+import { recordReaders } from '../../../../lib/base/codec/record-readers.ts'
+import { defaultCodec, FORMAT } from '../../../../lib/base/codec/values.ts'
 
 const AT = { cache: 'products', key: 's42' }
 
@@ -81,14 +82,44 @@ it('names that never repeat do not fill the memory', { tags: ['long'] }, () => {
   expect(grownBytes).toBeLessThan(16 * 1024 ** 2)
 })
 
-it('rows are decoded where code generation is forbidden', () => {
+it('forged lengths of nested arrays allocate no memory', () => {
+  const arrayOf65535 = [0xdc, 0xff, 0xff]
+  const bytes = Uint8Array.of(FORMAT.plain, ...Array(500).fill(arrayOf65535).flat())
+  collectGarbage()
+  const before = process.memoryUsage().heapUsed
+  expect(() => defaultCodec.decode(bytes, AT)).toThrow(/damaged/)
+  expect(process.memoryUsage().heapUsed - before).toBeLessThan(4 * 1024 ** 2)
+})
+
+it('a name does not become code, even if no check has refused it', () => {
+  const name = '"]=globalThis.hacked=1;this["\\\n'
+  const readers = recordReaders([[name]], () => 7)
+  for (let i = 0; i < 10; i++) deepStrictEqual(readers[0]?.(), { [name]: 7 })
+  expect('hacked' in globalThis).toBe(false)
+})
+
+it.each([
+  ['a setter', 'guarded', { set: () => expect.unreachable() }],
+  ['a read-only property, as in a frozen prototype', 'readOnly', { value: 0, writable: false }]
+])('a field is an own property although Object.prototype has %s', (_, name, descriptor) => {
+  const value = { record: { [name]: 1, other: 2 }, map: { [name]: 3, '/': 4 } }
+  const bytes = defaultCodec.encode(value, AT)
+  Object.defineProperty(Object.prototype, name, { ...descriptor, configurable: true })
+  try {
+    for (let i = 0; i < 10; i++) deepStrictEqual(defaultCodec.decode(bytes, AT), value)
+  } finally {
+    Reflect.deleteProperty(Object.prototype, name)
+  }
+})
+
+it('rows are decoded where code generation is forbidden, and only one compile is attempted', () => {
   const construct = vi.fn(() => {
     throw new EvalError('Code generation from strings disallowed for this context')
   })
   vi.stubGlobal('Function', new Proxy(Function, { construct }))
   const row = { hardened: true, parts: [{ 'content-type': 'a' }] }
   deepStrictEqual(roundTrip(row, 10), row)
-  expect(construct).toHaveBeenCalled()
+  expect(construct).toHaveBeenCalledOnce()
 })
 
 it("Dates are not read by the application's extension for timestamps", () => {
