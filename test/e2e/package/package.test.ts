@@ -116,6 +116,23 @@ describe('an application with a thread for its keys', () => {
   })
 })
 
+describe('an installation', () => {
+  it('has no native code', () => {
+    const files = readdirSync(join(consumer.dir, 'node_modules'), { recursive: true, encoding: 'utf8' })
+    expect(files).toContain(join('lru-cache', 'package.json'))
+    expect(files.filter(file => file.endsWith('.node'))).toEqual([])
+  })
+
+  it('has no package with an install script, which would make `pnpm add` fail', () => {
+    const { packages } = JSON.parse(readFileSync(join(consumer.dir, 'package-lock.json'), 'utf8')) as {
+      packages: Record<string, { hasInstallScript?: boolean }>
+    }
+    const folders = Object.keys(packages)
+    expect(folders).toContain('node_modules/cachemesh')
+    expect(folders.filter(folder => packages[folder]?.hasInstallScript)).toEqual([])
+  })
+})
+
 describe('the package', () => {
   it('stays small', () => {
     expect(consumer.packed.unpackedSize).toBeLessThan(UNPACKED_BYTES_MAX)
@@ -178,7 +195,8 @@ describe('the package', () => {
     expect(bundled.size).toBeGreaterThan(40)
     const { components } = JSON.parse(read('sbom.cdx.json')) as { components: Component[] }
     const listed = components.map(({ group, name }) => (group === undefined ? name : `${group}/${name}`))
-    expect([...bundled, 'uplot', 'fengari', 'sprintf-js'].filter(name => !listed.includes(name as string))).toEqual([])
+    const expected = [...bundled, 'uplot', 'fengari', 'sprintf-js', 'msgpackr']
+    expect(expected.filter(name => !listed.includes(name as string))).toEqual([])
     const licences = read('licences.txt')
     for (const [i, { version, purl }] of components.entries()) {
       expect(purl).toBe(`pkg:npm/${listed[i]?.replace('@', '%40')}@${version}`)
