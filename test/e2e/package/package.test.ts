@@ -103,6 +103,17 @@ it('can be required where `require` cannot load ES modules, as in Jest', async (
   })
 })
 
+it('encodes values without the extensions that the application registers with its own msgpackr', async () => {
+  consumer.link('msgpackr')
+  const ran = await run(process.execPath, ['extensions.cjs'], { cwd: consumer.dir })
+  expect(ran).toEqual({ code: 0, output: '{ at: 1970-01-01T00:00:00.005Z }\n' })
+})
+
+it('stores a real Date if it was loaded under a fake one', async () => {
+  const ran = await run(process.execPath, ['fake-date.cjs'], { cwd: consumer.dir })
+  expect(ran).toEqual({ code: 0, output: '{ at: 1970-01-01T00:00:00.005Z }\n' })
+})
+
 describe('an application with a thread for its keys', () => {
   it('runs as it is, and in a bundle it learns what to do', async () => {
     const plain = await run(process.execPath, ['threaded.mjs'], { cwd: consumer.dir })

@@ -1,8 +1,7 @@
-/** What the codec leaves in its process, and what the process can do to the codec. The last tests change both for good. */
+/** What the codec leaves in its process, and what the process can do to the codec. The last test changes the codec for good. */
 import { deepStrictEqual } from 'node:assert'
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
-import { addExtension } from 'msgpackr'
 import { afterEach, expect, it, vi } from 'vitest'
 import { recordReaders } from '../../../../lib/base/codec/record-readers.ts'
 import { defaultCodec, FORMAT } from '../../../../lib/base/codec/values.ts'
@@ -120,17 +119,4 @@ it('rows are decoded where code generation is forbidden, and only one compile is
   const row = { hardened: true, parts: [{ 'content-type': 'a' }] }
   deepStrictEqual(roundTrip(row, 10), row)
   expect(construct).toHaveBeenCalledOnce()
-})
-
-it("Dates are not read by the application's extension for timestamps", () => {
-  addExtension({ type: 0xff, unpack: () => 'a timestamp' })
-  deepStrictEqual(roundTrip({ at: new Date(5) }), { at: new Date(5) })
-})
-
-it("Dates are not written by the application's extension, and forged bytes do not reach it", () => {
-  const read = vi.fn((ms: number) => new Date(ms))
-  addExtension({ Class: Date, type: 1, write: (date: Date) => date.getTime(), read })
-  deepStrictEqual(roundTrip({ at: new Date(5) }), { at: new Date(5) })
-  expect(() => defaultCodec.decode(Uint8Array.of(1, 0xd4, 1, 0, 5), AT)).toThrow(/damaged/)
-  expect(read).not.toHaveBeenCalled()
 })
