@@ -1,5 +1,5 @@
 /**
- * A plugin that bundles msgpackr into the package.
+ * A plugin that bundles the encoder of msgpackr into the package.
  *
  * As a dependency, msgpackr would bring a native addon for its decoder, and the install script of that addon makes
  * `pnpm add` fail. A private copy is also out of reach of the extensions that an application registers with msgpackr.
@@ -8,8 +8,20 @@ import { join } from 'node:path'
 
 export const MSGPACKR = join(import.meta.dirname, '..', 'node_modules', 'msgpackr')
 
+/**
+ * `Packr` extends `Unpackr`, and needs its constructor and a few constants. Only these two parts refer to the rest of the
+ * decoder, so the bundler drops it with them.
+ */
+const DECODING_METHODS = /^\tunpack\(source, options\) \{[\s\S]*?(?=^\})/gm
+const EXTENSION_READERS = /^currentExtensions\[(?:.*\{\n[\s\S]*?^\})?.*/gm
+
 export const bundledEncoder = {
   name: 'bundled encoder',
   // The entry for Node would look for the addon.
-  resolveId: id => (id === 'msgpackr' ? join(MSGPACKR, 'index.js') : null)
+  resolveId: id => (id === 'msgpackr' ? join(MSGPACKR, 'pack.js') : null),
+  transform: (code, id) => (id.endsWith(join('msgpackr', 'unpack.js')) ? withoutDecoder(code) : null)
+}
+
+function withoutDecoder(code) {
+  return code.replace(DECODING_METHODS, '').replace(EXTENSION_READERS, '')
 }

@@ -162,6 +162,12 @@ describe('the package', () => {
     expect(files.filter(file => readFileSync(join(code, file)).some(byte => byte > 0x7f))).toEqual([])
   })
 
+  it('has the encoder of msgpackr without its decoder', () => {
+    const code = readFileSync(join(consumer.installed, 'dist/commonjs/part-local-member.js'), 'utf8')
+    expect(code).toMatch(/\bPackr = class\b/)
+    expect(code).not.toMatch(/\bcheckedRead\b/)
+  })
+
   it('shares code between its files without getters, which would slow down each call', () => {
     const code = join(consumer.installed, 'dist/commonjs')
     const shared = Object.entries(Object.getOwnPropertyDescriptors(require(join(code, 'part-local-member.js'))))
