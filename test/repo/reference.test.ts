@@ -24,9 +24,11 @@ it('the guide lists the code of every warning', () => {
   expect(listed.sort()).toEqual([...new Set(codes.map(match => match[1]))].sort())
 })
 
-it('the metrics are those of stats()', () => {
+it('each value of stats() is in the reference, or is internal', () => {
   const page = readFileSync(join(ROOT, 'lib/docs/reference/metrics.md'), 'utf8')
   const listed = [...page.matchAll(/^\| `(\w+)` \|/gm)].map(match => match[1])
   const ofStats = listed.filter(name => !name?.startsWith('cachemesh_'))
-  expect(ofStats.sort()).toEqual(Object.keys(cluster(1, { seed: 1 }).meshes[0]?.stats() ?? {}).sort())
+  const source = readFileSync(join(ROOT, 'lib/base/observe/stats.ts'), 'utf8')
+  const internal = [...source.matchAll(/@internal\s+\*\/\s+(?:readonly )?(\w+)/g)].map(match => match[1])
+  expect([...ofStats, ...internal].sort()).toEqual(Object.keys(cluster(1, { seed: 1 }).meshes[0]?.stats() ?? {}).sort())
 })

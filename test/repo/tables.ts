@@ -47,7 +47,9 @@ function optionRows(file: string, table: string): string[] {
 }
 
 function memberRows(file: string, opening: string, title: string): string[] {
-  const rows = documented(bodyOf(file, opening)).map(({ name, doc }) => `| \`${name}\` | ${doc} |`)
+  const rows = documented(bodyOf(file, opening))
+    .filter(({ doc }) => !doc.includes('@internal'))
+    .map(({ name, doc }) => `| \`${name}\` | ${doc} |`)
   return [`| ${title} | Meaning |`, '|---|---|', ...rows]
 }
 
