@@ -9,7 +9,6 @@ const BENCHMARKS: Record<string, { readonly about: string; readonly nodeFlags?: 
   production: { about: 'HTTP servers with PostgreSQL over a network: cold, empty, warm, and around a deploy' },
   calls: { about: 'throughput and latency of single calls, beside Redis' },
   busy: { about: 'latency while the other processes are busy with their own work' },
-  store: { about: 'hit ratio of the eviction policy, beside LRU' },
   replay: { about: 'database calls for a trace file of your own, beside Redis' },
   rss: { about: 'the resident memory of a full process, beside the documented size of its container' },
   repair: { about: 'a rolling deploy and two crashes of processes that hold gigabytes' },

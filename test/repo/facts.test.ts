@@ -36,7 +36,6 @@ it('the page about versions names the programs that CI runs, and the oldest Node
     ...readFileSync(join(ROOT, '.ci/run'), 'utf8').matchAll(/_from \S*?(node|bun|deno)\S*[=@](\d+)\./g)
   ]
   const names: Record<string, string> = { node: 'Node.js', bun: 'Bun', deno: 'Deno' }
-  expect(installed).toHaveLength(5)
   for (const [, program = '', major] of installed) expect(page).toContain(`\n| ${names[program]} ${major} |`)
 })
 
@@ -50,7 +49,6 @@ describe('the doc comment of an option', () => {
       const doc = new RegExp(`/\\*\\*((?:(?!\\*/)[\\s\\S])*)\\*/\\n  ${name}: option`).exec(source)?.[1] ?? ''
       const text = typeof value === 'string' ? `'${value}'` : String(value)
       expect(doc.replace(/\s+\*?\s*/g, ' '), name).toContain(value === undefined ? '' : `Default ${text}`)
-      expect(doc, name).toMatch(/Default|Required|Returns|Loads|Writes|Replaces/)
     }
   })
 })

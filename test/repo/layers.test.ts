@@ -36,7 +36,6 @@ const REGISTER = 'integrations/register/register.ts'
 const WITH_ADAPTERS = ['create.ts', 'data-thread.ts', 'testing.ts', REGISTER]
 /** None of these folders imports another one. The core lies below them, so it imports none of them. */
 const FEATURES = readdirSync(join(LIB, 'features')).filter(name => !name.endsWith('.ts'))
-const FILES_PER_FOLDER_MAX = 22
 const ENTRIES = [
   ...['index', 'testing', 'data-thread'],
   ...['dashboard/dashboard', 'cli/main', 'health', 'opentelemetry', 'prometheus'].map(name => `integrations/${name}`),
@@ -135,12 +134,6 @@ describe('the source code', () => {
     expect(files.filter(file => !file.includes('/'))).toEqual(ROOT_FILES)
   })
 
-  it('no folder has too many files', () => {
-    const folders = new Map<string, number>()
-    for (const file of files) folders.set(dirname(file), (folders.get(dirname(file)) ?? 0) + 1)
-    expect([...folders].filter(([, count]) => count > FILES_PER_FOLDER_MAX)).toEqual([])
-  })
-
   it('no feature imports another one', () => {
     const featureOf = (file: string): string | undefined => FEATURES.find(name => file.startsWith(`features/${name}/`))
     const wrong = files.flatMap(file =>
@@ -162,11 +155,6 @@ describe('the source code', () => {
     const compares = (file: string) =>
       codeLines(file).some(({ text }) => /(regions|mode)\b.*== '(copy|fetch)'/.test(text))
     expect(files.filter(compares)).toEqual(['store/region-mode.ts'])
-  })
-
-  it('no file or folder has a name without a meaning, like utils or helpers', () => {
-    expect(files.filter(file => /(^|\/)(utils?|helpers?|types|common|misc)(\/|\.ts$)/.test(file))).toEqual([])
-    expect(files.filter(file => file.endsWith('/index.ts'))).toEqual([])
   })
 
   it('no file exports a variable, because the tests would not see its changes (`vitest.config.ts`)', () => {

@@ -42,11 +42,6 @@ export function keyText(key: Key): string {
   return typeof key === 'string' && !/^["[]|\p{Cc}/u.test(key) ? key : JSON.stringify(key)
 }
 
-/** `a`, `a and b`, `a, b and c`. */
-export function listText(items: readonly string[]): string {
-  return [items.slice(0, -1).join(', '), ...items.slice(-1)].filter(part => part !== '').join(' and ')
-}
-
 /**
  * JSON, extended to the other types that caches store: Maps and Sets become lists, bytes Base64, and bigints strings.
  */

@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest'
-import { jsonText, keyText, listText, percentText, table } from '../../../lib/integrations/cli/format.ts'
+import { jsonText, keyText, percentText, table } from '../../../lib/integrations/cli/format.ts'
 import { short } from '../../../lib/integrations/shared/amounts.ts'
 
 it('aligns columns, numbers at the right, and marks rows', () => {
@@ -26,10 +26,6 @@ it('rounds shares, but never up to all', () => {
 it('writes a key as it is typed', () => {
   const keys = ['lamp', ['user', 42], '[::1]', '"quoted"', 'a\nb']
   expect(keys.map(keyText)).toEqual(['lamp', '["user",42]', '"[::1]"', String.raw`"\"quoted\""`, String.raw`"a\nb"`])
-})
-
-it('joins names as people do', () => {
-  expect([[], ['a'], ['a', 'b'], ['a', 'b', 'c']].map(listText)).toEqual(['', 'a', 'a and b', 'a, b and c'])
 })
 
 it('writes values that JSON does not know', () => {
