@@ -4,8 +4,8 @@
  */
 
 const MB = 1024 ** 2
-/** Node, the code, V8's young generation with semi-spaces of 16 MB, and buffers that wait for the garbage collector. */
-const BASE_BYTES = 200 * MB
+/** Node, the code, V8's young generation at its size in Node 24, and buffers that wait for the garbage collector. */
+const BASE_BYTES = 300 * MB
 /** A second V8 heap with the same code. */
 const THREAD_BYTES = 100 * MB
 /** The slabs have dead cells, and V8 lets its heap grow to a multiple of the table of holders. */

@@ -23,8 +23,6 @@ const PROCESSES = 2
 /** A phase writes this multiple of `memory`. With one backup, each process stores all of it. */
 const TURNOVER = 1.5
 const PHASE_MS_MAX = 3_600_000
-/** The sizing guide adds this for the larger young generation of V8. The warning leaves it out: a small container gets less. */
-const YOUNG_GENERATION_BYTES = Number.parseInt(process.versions.node, 10) >= 24 ? 100 * MB : 0
 
 const PHASES = {
   'small-buffers': { kind: 'buffers', fromBytes: 50, toBytes: 2_000 },
@@ -60,7 +58,7 @@ const processes = new Processes()
 const { thread } = given
 const persist = given.persist ? join(processes.directory, 'persist') : undefined
 const plan: MemberPlan = { memoryBytes, thread, persist, members: thread ? 2 * PROCESSES : PROCESSES }
-const allowedBytes = processBytes(plan) + YOUNG_GENERATION_BYTES
+const allowedBytes = processBytes(plan)
 const mb = (bytes: number): string => `${Math.round(bytes / MB)} MB`
 const print = (line: string): boolean => process.stdout.write(`${line}\n`)
 

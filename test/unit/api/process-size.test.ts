@@ -10,11 +10,11 @@ describe('the size of a process', () => {
   const settings = { memoryBytes: 600 * MB, thread: false }
 
   it('is that of the example in the sizing guide', () => {
-    expect(processBytes(settings) / MB).toBe(1_100)
+    expect(processBytes(settings) / MB).toBe(1_200)
   })
 
   it('has a second heap with `thread`', () => {
-    expect(processBytes({ ...settings, thread: true }) / MB).toBe(1_200)
+    expect(processBytes({ ...settings, thread: true }) / MB).toBe(1_300)
   })
 })
 
@@ -34,7 +34,7 @@ describe('a member in a container of 512 MB', () => {
 
   it('warns at its start if it may outgrow the container, although `memory` alone would fit', async () => {
     expect(await warningsAtStart({ memory: '300mb' })).toEqual([
-      [{ code: 'CACHEMESH_MEMORY_LIMIT' }, expect.stringMatching(/may grow to 650 MB .* has only 512 MB/)]
+      [{ code: 'CACHEMESH_MEMORY_LIMIT' }, expect.stringMatching(/may grow to 750 MB .* has only 512 MB/)]
     ])
   })
 })
