@@ -12,7 +12,13 @@
 import { defaultCodec } from '../base/codec/values.ts'
 import { MeshError } from '../base/errors.ts'
 import type { Logger } from '../base/ports/runtime.ts'
-import { type CacheDefinition, changedOption } from '../cluster/topology/cache-definition.ts'
+import { ACKS_ALL } from '../cluster/rpc/fields.ts'
+import type { CacheDefinition } from '../cluster/topology/cache-definition.ts'
+import { fieldsByOption } from './cache-options.ts'
+
+/** The options that hold functions, which a redeclaration may replace, as after a hot reload. */
+const REPLACEABLE = new Set(['load', 'loadMany', 'writer', 'merge', 'tags', 'isExpectedError', 'codec', 'classes'])
+const COMPARED = [...fieldsByOption()].filter(([option]) => !REPLACEABLE.has(option))
 
 export class Redeclarations {
   readonly #log: Logger
@@ -65,4 +71,20 @@ export class Redeclarations {
     this.#warned.add(subject)
     this.#log.warn(fields, message)
   }
+}
+
+/** The first option that differs, with both values, as in `ttl (1000, now 2000)`. */
+function changedOption(was: CacheDefinition, now: CacheDefinition): string | undefined {
+  for (const [option, fields] of COMPARED) {
+    const field = fields.find(field => formatField(was, field) !== formatField(now, field))
+    if (field !== undefined) return `${option} (${formatField(was, field)}, now ${formatField(now, field)})`
+  }
+  return undefined
+}
+
+function formatField(definition: CacheDefinition, name: keyof CacheDefinition): string {
+  const value = definition[name]
+  if (name === 'backups' || name === 'keepsBackups') return definition.keepsBackups ? `${definition.backups}` : "'auto'"
+  if (name === 'backupAcks' && value === ACKS_ALL) return "'all'"
+  return typeof value === 'object' ? JSON.stringify(value) : String(value)
 }
