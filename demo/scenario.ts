@@ -62,7 +62,7 @@ export class Scenario {
   async #wantMissingKey(report: Report): Promise<string> {
     const { running } = this.#shops
     const id = rareProduct()
-    await this.#products.delete(id)
+    await this.#products.invalidate(id)
     const callsBefore = await countCalls(this.#databaseUrl, id)
     report(`No process has product ${id}. Now 1,000 readers want it at once, in ${running.length} processes.`)
     const beganMs = performance.now()

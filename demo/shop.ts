@@ -40,7 +40,7 @@ async function productPage(id: string): Promise<ProductPage | undefined> {
 
 async function changePrice(id: string, priceCents: string): Promise<object> {
   await query(`/products/${id}?priceCents=${priceCents}`, { method: 'PUT' }) // 1. change the row
-  await products.delete(id) // 2. drop the old value at once, in all processes
+  await products.invalidate(id) // 2. drop the old value at once, in all processes
   return { id, priceCents }
 }
 

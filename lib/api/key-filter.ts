@@ -24,7 +24,7 @@ export interface KeyFilter<K extends Key = string> {
    * Adds new keys to the filter. Add a key after its row is stored, and before you hand the key to anyone.
    *
    * The promise resolves when no member rejects these keys any more. If the call fails, repeat it. The default
-   * `timeout` is two and a half times that of the mesh, plus 5 s.
+   * `timeout` is two and a half times the `requestTimeout` of the mesh, plus 5 s.
    *
    * @param keys An array of keys, or a single string key.
    * @throws `ERR_MESH_OPTION` if the cache was declared without `keyFilter`.

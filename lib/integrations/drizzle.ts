@@ -132,7 +132,7 @@ export function drizzleCache(mesh: Mesh, options: DrizzleOptions): DrizzleCache 
         [idKeyOf(name), randomUUID(), { ttl: ID_TTL }] as const
       ])
       await orReport(changes.setMany(marks))
-      await Promise.all([orReport(results.deleteMany(keys)), orReport(results.invalidateTag(tableTags))])
+      await Promise.all([orReport(results.invalidateMany(keys)), orReport(results.invalidateTag(tableTags))])
     }
   }
 }

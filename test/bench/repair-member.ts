@@ -100,7 +100,7 @@ const commands = {
 
   missingPages: (): Promise<number> => countMissing(pages, pageBatches()),
   missingCarts: (keys: readonly string[]): Promise<number> => countMissing(carts, batchesOf(keys)),
-  leave: (deadlineMs: number): Promise<LeaveResult> => mesh.leave({ deadline: deadlineMs }),
+  leave: (deadlineMs: number): Promise<LeaveResult> => mesh.leave({ timeout: deadlineMs }),
   peakRssBytes: async (): Promise<number> => process.resourceUsage().maxRSS * 1024
 }
 

@@ -63,7 +63,7 @@ describe('cachemesh', () => {
     expect((await done('keys', 'plain')).trim().split('\n').sort()).toEqual(['hat:1', 'sock:1'])
     await done('clear', 'plain', '--prefix', 'hat:')
     expect((await done('keys', 'plain')).trim()).toBe('sock:1')
-    expect(await done('tag', 'category:mugs')).toMatch('are deleted')
+    expect(await done('clear', '--tag', 'category:mugs')).toMatch('are deleted')
   })
 
   it('explain tells who has a key, and what has happened to it', async () => {

@@ -29,7 +29,7 @@ function print(line: unknown): void {
 
 async function join(options = application.meshes[0] as MeshOptions): Promise<Mesh> {
   const { createMesh } = await import('../../lib/index.ts')
-  const mesh = await createMesh({ timeout: '60s', ...options })
+  const mesh = await createMesh({ requestTimeout: '60s', ...options })
   if (application.keys !== undefined) {
     await mesh.ready({ members: 2, timeout: '2m' })
     await mesh.cache('plain', { ttl: '1h', backups: 0 }).setMany(application.keys.map(key => [key, `of ${key}`]))
@@ -124,7 +124,7 @@ const applications = {
   },
   async topic() {
     const mesh = await join()
-    const stopListening = mesh.topic('news').on(print)
+    const stopListening = mesh.topic('news').subscribe(print)
     await idle(mesh)
     stopListening()
   },

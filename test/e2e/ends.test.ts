@@ -173,9 +173,10 @@ describe('a mesh in its process', () => {
     await sharedMesh({ ...options, log })
     await sharedMesh({ ...options, memory: 1024 ** 2, log })
     expect(warnings).toEqual([])
-    for (let i = 0; i < 2; i++) expect(await sharedMesh({ ...options, memory: '2mb', timeout: '1s', log })).toBe(mesh)
+    for (let i = 0; i < 2; i++)
+      expect(await sharedMesh({ ...options, memory: '2mb', requestTimeout: '1s', log })).toBe(mesh)
     expect(warnings).toEqual([
-      expect.stringContaining("'life' runs already with another memory, timeout, and sharedMesh")
+      expect.stringContaining("'life' runs already with another memory, requestTimeout, and sharedMesh")
     ])
     await mesh.leave()
   })

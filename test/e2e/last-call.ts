@@ -42,7 +42,7 @@ const calls: Record<string, () => Promise<unknown>> = {
     const rows = mesh.cache('rows', { ttl: '1h', load: never, keyFilter: { keys: 10 } })
     const keys = { [Symbol.asyncIterator]: () => ({ next: () => new Promise<never>(() => {}) }) }
     void Promise.allSettled([cache.update('lamp', never), rows.warm(keys), rows.keyFilter.fill(keys)])
-    await mesh.leave({ deadline: TIMEOUT_MS })
+    await mesh.leave({ timeout: TIMEOUT_MS })
     return mesh.state
   },
   virtual: async () => {

@@ -8,7 +8,7 @@ import { placed } from '../support/placed.ts'
 import { allReady, type MemberProcess, Processes, until, viewsOf } from './processes.ts'
 
 /** The calls wait for their answer, however busy the machine is. */
-const PLAN = { name: 'shop', timeout: '60s' } as const
+const PLAN = { name: 'shop', requestTimeout: '60s' } as const
 const CARTS = Array.from({ length: 100 }, (_, i) => `cart ${i}`)
 
 let processes: Processes

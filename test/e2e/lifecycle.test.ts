@@ -7,7 +7,7 @@ import { allReady, type MemberProcess, Processes, until, viewsOf } from './proce
 import { clusterWorkers } from './workers.ts'
 
 /** The calls wait for their answer, however busy the machine is. */
-const PLAN = { name: 'shop', timeout: '60s' } as const
+const PLAN = { name: 'shop', requestTimeout: '60s' } as const
 const KEYS = Array.from({ length: 100 }, (_, i) => `cart ${i}`)
 const CARTS = { how: 'getMany', cache: 'plain', keys: KEYS, times: 1 } as const
 const ALL_CARTS = { [JSON.stringify({ value: KEYS.map(key => `of ${key}`) })]: 1 }

@@ -238,7 +238,7 @@ const commands = {
     return reading.done
   },
   async leave(): Promise<void> {
-    await currentMesh().leave({ deadline: '60s' })
+    await currentMesh().leave({ timeout: '60s' })
   },
   /** Collects garbage. Node then complains about files that nobody has closed. */
   async collectGarbage(): Promise<void> {

@@ -71,7 +71,14 @@ async function check(mesh: Mesh, samples: readonly Sample[]): Promise<void> {
 
 function start(thread: boolean): Promise<Mesh> {
   const discovery = [local({ dir: join(folder, 'members') })]
-  return createMesh({ name: 'pages', discovery, persist: join(folder, 'files'), thread, timeout: '30s', log: false })
+  return createMesh({
+    name: 'pages',
+    discovery,
+    persist: join(folder, 'files'),
+    thread,
+    requestTimeout: '30s',
+    log: false
+  })
 }
 
 const cases: Record<string, () => Promise<void> | void> = {

@@ -58,7 +58,7 @@ function newKeys(): string[] {
 }
 
 function startPeer({ name }: MeshOptions): Promise<MemberProcess> {
-  return processes.member({ name, backups: 0, timeout: '60s' })
+  return processes.member({ name, backups: 0, requestTimeout: '60s' })
 }
 
 async function lostKeys(peer: MemberProcess, keys: readonly string[]): Promise<string[]> {
@@ -124,7 +124,7 @@ describe('a process with a peer', () => {
       file,
       `import { test } from 'node:test'
       import { createMesh, local } from '${pathToFileURL(join(PROGRAMS, '../../lib/index.js'))}'
-      const mesh = await createMesh({ name: 'shop', discovery: [local()], timeout: '60s' })
+      const mesh = await createMesh({ name: 'shop', discovery: [local()], requestTimeout: '60s' })
       await mesh.ready({ members: 2, timeout: '2m' })
       const carts = mesh.cache('plain', { ttl: '1h', backups: 0 })
       for (const name of ['first', 'second'])

@@ -22,7 +22,7 @@ let plan: Plan & { readonly persist: string }
 
 beforeEach(() => {
   processes = new Processes()
-  plan = { name: 'shop', timeout: '60s', persist: join(processes.dir, 'files') }
+  plan = { name: 'shop', requestTimeout: '60s', persist: join(processes.dir, 'files') }
 })
 
 afterEach(() => processes.end())
@@ -144,7 +144,7 @@ async function additionsOf(member: MemberProcess): Promise<string[]> {
 /** An old member without keys changes nothing but the rule of placement, and only while it is there. */
 async function expectRuleToWaitForOldMembers(members: readonly MemberProcess[]): Promise<void> {
   const byNewRule = await agreedPrimaries(members)
-  const old = await processes.member({ name: plan.name, timeout: plan.timeout, weight: 0 })
+  const old = await processes.member({ name: plan.name, requestTimeout: plan.requestTimeout, weight: 0 })
   await untilOnly([old, ...members])
   expect(await agreedPrimaries([old, ...members])).not.toEqual(byNewRule)
   await expectAllValues(old)

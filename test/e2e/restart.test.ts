@@ -15,7 +15,7 @@ beforeEach(() => {
 afterEach(() => processes.end())
 
 it('a process that comes back into a running mesh closes its old files', async () => {
-  const plan = { name: 'shop', timeout: '60s', persist: join(processes.dir, 'files') } as const
+  const plan = { name: 'shop', requestTimeout: '60s', persist: join(processes.dir, 'files') } as const
   const [killed, other] = await processes.mesh(2, plan)
   await killed?.ask('set', 'lamp', 'red')
   await killed?.ask('waitForBackups')

@@ -37,7 +37,7 @@ async function run(
 
 describe('an application whose keys have a thread', () => {
   it('keeps them while it is blocked: others join, read and write meanwhile', async () => {
-    const plan = { name: 'shop', thread: true, backups: 0, timeout: '60s' } as const
+    const plan = { name: 'shop', thread: true, backups: 0, requestTimeout: '60s' } as const
     const blocked = await processes.member(plan)
     const end = join(processes.dir, 'end of the block')
     const blocking = blocked.ask('blockUntil', end)
@@ -59,7 +59,7 @@ describe('an application whose keys have a thread', () => {
   })
 
   it('reads from near copies, and never gets a value that another process has replaced or removed', async () => {
-    const plan = { name: 'shop', thread: true, timeout: '60s' } as const
+    const plan = { name: 'shop', thread: true, requestTimeout: '60s' } as const
     const writer = await processes.member(plan)
     const reader = await processes.member(plan)
     await allReady([writer, reader], 4)
@@ -84,7 +84,7 @@ describe('an application whose keys have a thread', () => {
   })
 
   it('delays no write while it is blocked, and reads no old value right after that', async () => {
-    const plan = { name: 'shop', thread: true, timeout: '60s' } as const
+    const plan = { name: 'shop', thread: true, requestTimeout: '60s' } as const
     const writer = await processes.member(plan)
     const reader = await processes.member(plan)
     await allReady([writer, reader], 4)

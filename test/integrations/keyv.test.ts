@@ -115,7 +115,7 @@ it('turns failed reads into misses and failed writes into false, each with one e
 
 it('returns what can be read of many keys while a member does not answer', async () => {
   // The reads fail before the member is declared dead. After that, its keys would only be missing.
-  const t = cluster(2, { seed: 42, options: { timeout: '500ms' } })
+  const t = cluster(2, { seed: 42, options: { requestTimeout: '500ms' } })
   await t.run('5s')
   const keyv = new Keyv({ store: keyvStore(t.meshes[0] as Mesh, { backups: 0 }) })
   const errors = errorsOf(keyv)

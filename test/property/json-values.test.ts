@@ -79,7 +79,7 @@ it('JSON that is published arrives as it was', { tags: ['long'] }, () =>
     const received: unknown[] = []
     mesh(t, 1)
       .topic('documents')
-      .on(message => void received.push(message))
+      .subscribe(message => void received.push(message))
     await t.run('3s')
     const messages = documents.map(document => JSON.parse(document))
     for (const message of messages) mesh(t, 0).topic('documents').publish(message)

@@ -15,6 +15,7 @@ import { COORDINATOR_KEY } from '../../lib/cache/origin-limit/permits.ts'
 import { FEATURES } from '../../lib/features/features.ts'
 import { type ThreadAnswers, ThreadedMember } from '../../lib/features/thread/threaded-member.ts'
 import { LocalMember } from '../../lib/member/local-member.ts'
+import type { SimulatedMesh } from '../../lib/sim/cluster.ts'
 import { Process, seededRandom } from '../../lib/sim/world.ts'
 import { type Cluster, type ClusterOptions, cluster, type MemberOptions } from '../../lib/testing.ts'
 import { placed, placedEncoded } from './placed.ts'
@@ -75,8 +76,8 @@ export function newcomer(t: Cluster, source: DiscoverySource, o: Newcomer = {}):
   return new ThreadedMember(ports, { ...settings, weight: 0 }, FEATURES, thread)
 }
 
-export function mesh(t: Cluster, index: number): Mesh {
-  return t.meshes[index] as Mesh
+export function mesh(t: Cluster, index: number): SimulatedMesh {
+  return t.meshes[index] as SimulatedMesh
 }
 
 /** The cache 'products', as member `index` has it. */

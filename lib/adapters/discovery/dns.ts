@@ -69,7 +69,7 @@ export interface NameServers {
  * const mesh = await createMesh({
  *   name: 'shop',
  *   listen: '0.0.0.0:7700',
- *   secret: process.env.MESH_SECRET,
+ *   secret: process.env.CACHEMESH_SECRET,
  *   discovery: [dns('shop-mesh.default.svc.cluster.local', { port: 7700 })]
  * })
  */

@@ -15,14 +15,14 @@ import type { CacheOptions } from '../cache-options.ts'
 /** A function with a cache for its results. The key is the list of its arguments. */
 export interface Cached<A extends KeyPart[], R> {
   (...args: A): Promise<R>
-  /** The cache of the results, for example to delete one of them. Its keys are lists of arguments. */
+  /** The cache of the results, for example to invalidate one. Its keys are lists of arguments. */
   readonly cache: LoadingCache<R, A>
 }
 
 /** A function with a cache for its results. The option `key` makes the key from its arguments. */
 export interface CachedByKey<A extends unknown[], R, K extends Key> {
   (...args: A): Promise<R>
-  /** The cache of the results, for example to delete one of them. It has no loader, and its keys are those of `key`. */
+  /** The cache of the results, for example to invalidate one. It has no loader, and its keys are those of `key`. */
   readonly cache: Cache<Exclude<R, undefined>, K>
 }
 

@@ -111,23 +111,42 @@ export class CacheWriter {
     keys: readonly Key[],
     options: DeleteOptions | undefined
   ): Promise<boolean[]> {
-    // The caller may change its array before the later batches begin.
     const encodedKeys = encodeKeys(keys, 'deleteMany', this.#name)
-    const remove = (key: string): Promise<boolean> => {
-      this.#checkMayContinue(options)
-      return this.#delete(definition, decodeKey(key), options)
-    }
-    return this.#tracedMany('delete', encodedKeys.length, async () => {
-      const settled = await this.#deps.callTracker.track(inBatches(definition, encodedKeys, remove, key => key.length))
-      options?.signal?.throwIfAborted()
-      return allOrPartial(settled, this.#name, fulfilled)
-    })
+    return this.#removeMany(definition, encodedKeys, options, key => this.#delete(definition, key, options))
   }
 
   /** The origin has the change already, so `writer` is not called. */
   invalidate(definition: CacheDefinition, key: Key, options: InvalidateOptions | undefined): Promise<boolean> {
     const remove = invalidationOf(definition, key, options)
     return this.#traced('delete', key, () => this.#remove(definition, remove, options, false))
+  }
+
+  invalidateMany(
+    definition: CacheDefinition,
+    keys: readonly Key[],
+    options: DeleteOptions | undefined
+  ): Promise<boolean[]> {
+    const encodedKeys = encodeKeys(keys, 'invalidateMany', this.#name)
+    const invalidate = (key: Key) => this.#remove(definition, removeOf(definition, key, options), options, false)
+    return this.#removeMany(definition, encodedKeys, options, invalidate)
+  }
+
+  /** Takes encoded keys, because the caller may change its array before the later batches begin. */
+  #removeMany(
+    definition: CacheDefinition,
+    encodedKeys: string[],
+    options: DeleteOptions | undefined,
+    removeOne: (key: Key) => Promise<boolean>
+  ): Promise<boolean[]> {
+    const remove = (key: string): Promise<boolean> => {
+      this.#checkMayContinue(options)
+      return removeOne(decodeKey(key))
+    }
+    return this.#tracedMany('delete', encodedKeys.length, async () => {
+      const settled = await this.#deps.callTracker.track(inBatches(definition, encodedKeys, remove, key => key.length))
+      options?.signal?.throwIfAborted()
+      return allOrPartial(settled, this.#name, fulfilled)
+    })
   }
 
   #tracedSet(definition: CacheDefinition, key: Key, write: Write, options: SetOptions | undefined): Promise<Version> {

@@ -25,7 +25,7 @@ const TOO_SLOW = `it gave no answer within ${FIND_MS_MAX / 1_000} s`
  * const mesh = await createMesh({
  *   name: 'shop',
  *   listen: '0.0.0.0:7700',
- *   secret: process.env.MESH_SECRET,
+ *   secret: process.env.CACHEMESH_SECRET,
  *   discovery: [seeds(['10.0.0.1:7700', '10.0.0.2:7700'])]
  * })
  */

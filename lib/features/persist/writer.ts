@@ -145,7 +145,7 @@ export class DiskWriter {
     if (!this.#isClosing || !this.#isWriting) return
     log.warn(
       { code: 'CACHEMESH_DISK' },
-      `this member leaves before its files in ${disk.folder} are complete: they may lack the changes of the last ${Math.ceil(this.lagMs / 1_000)} s; give leave() a longer deadline`
+      `this member leaves before its files in ${disk.folder} are complete: they may lack the changes of the last ${Math.ceil(this.lagMs / 1_000)} s; give leave() a longer timeout`
     )
   }
 

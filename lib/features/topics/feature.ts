@@ -49,10 +49,15 @@ function topicOf({ self, clock, topology, classes }: Modules, topics: Topics, gi
       )
     },
     flush: () => awaited(waitUntil(clock, clock.monotonic() + FLUSH_MS_MAX, topics.watch())),
-    on(listener) {
+    subscribe(listener) {
       topology.checkOpen()
       if (typeof listener !== 'function')
-        refuse(`the listener of topic '${name}'`, 'a function', listener, 'Write topic.on((message, from) => …).')
+        refuse(
+          `the listener of topic '${name}'`,
+          'a function',
+          listener,
+          'Write topic.subscribe((message, from) => …).'
+        )
       return topics.listen(name, (message, from) => listener(message, memberOf(from, self, topology)))
     },
     onGap(listener) {

@@ -29,6 +29,7 @@ export function invocationOf(argv: readonly string[]): Invocation {
     throw new WrongUsage(`Expected a command: ${Object.keys(COMMANDS).join(', ')}. ${seeHelp()}`)
   }
   const command = Object.hasOwn(COMMANDS, name) ? COMMANDS[name] : undefined
+  if (name === 'tag') throw new WrongUsage("There is no command 'tag'. Did you mean cachemesh clear --tag <tag>?")
   if (command === undefined) {
     throw new WrongUsage(`There is no command '${name}'. There are: ${Object.keys(COMMANDS).join(', ')}. ${seeHelp()}`)
   }
@@ -75,8 +76,9 @@ function checkOptions(name: string, { options }: Command, given: readonly Option
 function checkArguments(name: string, command: Command, args: readonly string[]): void {
   const expected = command.arguments.length
   const isList = command.arguments.at(-1)?.includes('…')
-  if (args.length === expected || (isList && args.length > expected)) return
-  const count = `${isList ? 'at least ' : ''}${expected} ${expected === 1 ? 'argument' : 'arguments'}`
+  const isOptional = command.arguments.at(-1)?.startsWith('[')
+  if (args.length === expected || (args.length > expected ? isList : isOptional && args.length === expected - 1)) return
+  const count = `${isList ? 'at least ' : ''}${isOptional ? 'at most ' : ''}${expected} ${expected === 1 ? 'argument' : 'arguments'}`
   throw new WrongUsage(
     `Expected ${count} in cachemesh ${usageOf(name, command)}, got ${args.length}. Write for example: ${command.examples[0]}`
   )

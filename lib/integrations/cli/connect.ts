@@ -22,7 +22,7 @@ import { type Call, flagOf, Refused, type Settings, WrongUsage } from './call.ts
 type Source = ReturnType<typeof local>
 
 /** A member that hangs must not hold up the end of a command. */
-const LEAVE_DEADLINE = '1s'
+const LEAVE_TIMEOUT = '1s'
 
 /** Finds the mesh of the call, does the work, and leaves. */
 export async function withMesh(call: Call, work: (mesh: Mesh) => Promise<void>): Promise<void> {
@@ -30,7 +30,7 @@ export async function withMesh(call: Call, work: (mesh: Mesh) => Promise<void>):
   try {
     await work(mesh)
   } finally {
-    await mesh.leave({ deadline: LEAVE_DEADLINE })
+    await mesh.leave({ timeout: LEAVE_TIMEOUT })
   }
 }
 

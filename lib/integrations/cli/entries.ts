@@ -1,7 +1,7 @@
-/** The commands on values: `get`, `set` and `delete` for one key, and `clear`, `tag` and `keys` for many. */
+/** The commands on values: `get`, `set` and `delete` for one key, and `clear` and `keys` for many. */
 import { isMeshError, type PrefixOptions } from '../../index.ts'
 import { parseKey, parseTtl, parseValue } from './arguments.ts'
-import { type Call, Refused, textLines } from './call.ts'
+import { type Call, Refused, textLines, WrongUsage } from './call.ts'
 import { withMesh } from './connect.ts'
 import { jsonText, keyText } from './format.ts'
 import { cacheOf } from './reports.ts'
@@ -36,12 +36,15 @@ export function deleteValue(call: Call, cacheName: string, keyArgument: string):
   const key = parseKey(keyArgument)
   return withMesh(call, async mesh => {
     const cache = await cacheOf(mesh, cacheName, call)
-    if (!(await cache.delete(key, { timeout: call.timeoutMs }))) throw noValue(cacheName, keyArgument)
+    if (!(await cache.invalidate(key, { timeout: call.timeoutMs }))) throw noValue(cacheName, keyArgument)
     call.show({ lines: textLines(['The value is deleted.']), json: { deleted: true } })
   })
 }
 
-export function clear(call: Call, cacheName: string): Promise<void> {
+export function clear(call: Call, cacheName?: string): Promise<void> {
+  if (call.options.tag !== undefined) return clearTag(call, call.options.tag, cacheName)
+  if (cacheName === undefined)
+    throw new WrongUsage('Expected a cache or --tag, got neither. Write for example: cachemesh clear products')
   const range = rangeOf(call)
   return withMesh(call, async mesh => {
     const cache = await cacheOf(mesh, cacheName, call)
@@ -52,10 +55,12 @@ export function clear(call: Call, cacheName: string): Promise<void> {
   })
 }
 
-export function tag(call: Call, tagName: string): Promise<void> {
+function clearTag(call: Call, tag: string, cacheName: string | undefined): Promise<void> {
+  if (call.options.prefix !== undefined) throw new WrongUsage('Expected --tag or --prefix, got both. Leave one out.')
   return withMesh(call, async mesh => {
-    await mesh.invalidateTag(tagName, { timeout: call.timeoutMs })
-    call.show({ lines: textLines([`All values with the tag ${tagName} are deleted.`]), json: { invalidated: true } })
+    const target = cacheName === undefined ? mesh : await cacheOf(mesh, cacheName, call)
+    await target.invalidateTag(tag, { timeout: call.timeoutMs })
+    call.show({ lines: textLines([`All values with the tag ${tag} are deleted.`]), json: { cleared: true } })
   })
 }
 

@@ -42,6 +42,7 @@ export const OPTIONS = {
     help: "How long the value is fresh: 30s, 10m, 12h, 7d or 'forever'. Required."
   },
   prefix: { type: 'string', value: '<key>', help: 'Only keys that begin with this string or list. Default: all keys.' },
+  tag: { type: 'string', value: '<tag>', help: 'Only values with this tag. Default: all values.' },
   once: { type: 'boolean', help: 'Measure for one second, print one table, and exit.' },
   listen: {
     type: 'string',

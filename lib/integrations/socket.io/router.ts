@@ -46,7 +46,7 @@ export class Router {
     this.#topic = mesh.topic(name)
     if (this.#topic.subscribers().some(({ self }) => self)) throw nameInUse(name)
     this.#subscriptions = [
-      this.#topic.on((frames, from) => this.#receiveBatch(frames, from)),
+      this.#topic.subscribe((frames, from) => this.#receiveBatch(frames, from)),
       this.#topic.onGap(() => this.#reconnectClients()),
       mesh.on('leave', ({ id }) => this.#requests.skipServer(id))
     ]

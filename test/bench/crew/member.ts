@@ -211,7 +211,7 @@ const commands = {
     return (user + system) / 1_000
   },
   async leave(deadlineMs: number): Promise<void> {
-    await required(mesh).leave({ deadline: deadlineMs })
+    await required(mesh).leave({ timeout: deadlineMs })
   }
 }
 

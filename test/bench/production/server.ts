@@ -116,7 +116,7 @@ async function joinMesh({
 /** The load balancer has drained this process, so no request is in flight. */
 async function stop(): Promise<void> {
   await once(server.close(), 'close')
-  await mesh?.leave({ deadline: '15s' })
+  await mesh?.leave({ timeout: '15s' })
 }
 
 // ── requests ──

@@ -635,7 +635,7 @@ describe('a member with pending writes', () => {
     await t.until(products(t, 1).setMany(keys.map(key => [key, 1] as const)))
     origin.beforeMs = () => 60_000
     const beganMs = t.now
-    await t.until(mesh(t, 0).leave({ deadline: '2s' }))
+    await t.until(mesh(t, 0).leave({ timeout: '2s' }))
     expect(t.now - beganMs).toBeLessThan(3_000)
     expect(stats(t, 0)).toMatchObject({ originWritesPending: 0, originWritesLostTotal: keys.length })
     expect(warnings).toContain('0 CACHEMESH_ORIGIN_WRITES_LOST')
@@ -766,7 +766,7 @@ describe('a key that moves with a pending write', () => {
     await untilJoined(t)
     await t.until(products(t, 3).set(key, 2))
     await t.run('1s')
-    void mesh(t, 3).leave({ deadline: '20s' })
+    void mesh(t, 3).leave({ timeout: '20s' })
     await t.run('2s')
     await t.until(products(t, primary).set(key, 3))
     await t.run('8s')
@@ -794,7 +794,7 @@ describe('a key that moves with a pending write', () => {
     await t.run('2s')
     expect(origin.valuesOf(key)).toEqual([])
     if (end === 'the previous primary dies') t.crash(primary)
-    else void mesh(t, 3).leave({ deadline: '5s' })
+    else void mesh(t, 3).leave({ timeout: '5s' })
     await t.run('5s')
     expect(origin.valuesOf(key)).toEqual([2])
   })

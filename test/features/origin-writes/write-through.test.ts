@@ -840,7 +840,7 @@ it('the next primary drops the old value if a write outlasts the deadline of lea
   origin.afterMs = () => 60_000
   watch(t, products(t, 1).set(key, 'new'))
   await t.run(50)
-  await t.until(mesh(t, 1).leave({ deadline: '2s' }))
+  await t.until(mesh(t, 1).leave({ timeout: '2s' }))
   t.crash(1)
   await t.run('5s')
   expect(await t.until(products(t, 0).get(key))).toBe('new')

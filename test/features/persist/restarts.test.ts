@@ -549,7 +549,7 @@ it('a member gives up its open file if that was removed just before it leaves', 
 /** The last member has new values. A process with old values in its orphaned files starts while it leaves. */
 async function replaceLast(
   filesAge: '1m' | '6m',
-  { diskMs = 0, runMs = 8_000, ...options }: { diskMs?: number; runMs?: number; deadline?: '5s' }
+  { diskMs = 0, runMs = 8_000, ...options }: { diskMs?: number; runMs?: number; timeout?: '5s' }
 ) {
   const t = await onDisks(3, 9484)
   await write(t, 'old')
@@ -607,7 +607,7 @@ describe('the last member', () => {
   it.each([
     ['waits for others', '1m', {}],
     ['reads its files slowly', '6m', { diskMs: 1_000 }],
-    ['has old files, also with a short deadline', '6m', { deadline: '5s' }]
+    ['has old files, also with a short deadline', '6m', { timeout: '5s' }]
   ] as const)('hands its records to a successor that %s', async (_, filesAge, options) => {
     const { t } = await replaceLast(filesAge, options)
     await t.run('20s')
@@ -620,7 +620,7 @@ describe('the last member', () => {
   })
 
   it('waits for its successor no longer than a deadline that was given', async () => {
-    const { leaving } = await replaceLast('1m', { diskMs: 9_000, deadline: '5s' })
+    const { leaving } = await replaceLast('1m', { diskMs: 9_000, timeout: '5s' })
     expect(leaving.state).toBe('fulfilled')
   })
 
@@ -1133,16 +1133,16 @@ describe('a disk', () => {
   })
 
   it.each([
-    { deadline: '30s', isInTime: true },
-    { deadline: '2s', isInTime: false }
+    { timeout: '30s', isInTime: true },
+    { timeout: '2s', isInTime: false }
   ] as const)('that is slow gets the $deadline of a leave, and a warning tells if that is too short', async o => {
     const warnings: string[] = []
     const log = { ...noLog, warn: (_: unknown, text: string) => void warnings.push(text) }
     const t = await onDisks(1, 9426, {}, { log })
     t.diskOf(0).delayMs = 200
     await write(t, LARGE, NEIGHBOURS)
-    await t.until(mesh(t, 0).leave({ deadline: o.deadline }))
-    expect(warnings).toEqual(o.isInTime ? [] : [expect.stringContaining('give leave() a longer deadline')])
+    await t.until(mesh(t, 0).leave({ timeout: o.timeout }))
+    expect(warnings).toEqual(o.isInTime ? [] : [expect.stringContaining('give leave() a longer timeout')])
     t.diskOf(0).delayMs = 0
     await startAll(t)
     expect((await countOf(t, LARGE, NEIGHBOURS)) === NEIGHBOURS.length).toBe(o.isInTime)

@@ -1406,7 +1406,7 @@ describe('a region whose processes all exited', () => {
   it('has not waited until its deadline for a region without data members', async () => {
     const t = await formed(2, { seed: 44, options: index => ({ region: index ? 'us' : 'eu', weight: 1 - index }) })
     await t.until(mesh(t, 0).cache('rows', { ttl: '1h' }).set('k', 1))
-    void mesh(t, 0).leave({ deadline: '5m' })
+    void mesh(t, 0).leave({ timeout: '5m' })
     await t.run('6s')
     expect(mesh(t, 0).state).toBe('left')
   })

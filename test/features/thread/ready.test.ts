@@ -46,7 +46,7 @@ it('says that the member has left, and does not blame the thread that has exited
   // The application waits for this call after its thread has exited.
   const slow = member.cache('products', { ttl: '1h' }).getOrSet('key', () => t.sleep('1m'))
   watch(t, slow)
-  const leaving = watch(t, member.leave({ deadline: '20s' }))
+  const leaving = watch(t, member.leave({ timeout: '20s' }))
   while (mesh(t, 0).state !== 'left') await t.run('1ms')
   expect(leaving.state).toBe('pending')
   expect(await errorOf(t, member.ready({ warm: 0.9 }))).toMatchObject({ code: 'ERR_MESH_LEFT' })
@@ -63,7 +63,7 @@ it('waits for an address that is silent, because its thread is not the mesh', as
 it('leaves although its thread cannot exit, because its disk hangs', async () => {
   const t = await formed(2, { seed: 3 })
   const member = await application(t, () => [THREAD_ADDRESS], { ...threadOf(t), stop: () => new Promise(() => {}) })
-  const leaving = watch(t, member.leave({ deadline: '1s' }))
+  const leaving = watch(t, member.leave({ timeout: '1s' }))
   await t.run('5s')
   expect(leaving.state).toBe('fulfilled')
 })
@@ -112,7 +112,7 @@ it('leaves its thread the whole deadline if only a newcomer can take the keys, e
     t,
     cache.getOrSet('slow', () => t.sleep('1m'))
   )
-  await t.until(member.leave({ deadline: '10s' }))
+  await t.until(member.leave({ timeout: '10s' }))
   expect(await t.until(mesh(t, 1).cache('products').size())).toBe(400)
 })
 

@@ -16,7 +16,7 @@ const large = (id: number | string, bytes: number): Message => [id, new Uint8Arr
 /** Returns the ids of the messages that the member gets, and 'gap' for each gap. */
 function listen(t: Cluster, by: number, name?: string): (number | string)[] {
   const heard: (number | string)[] = []
-  topic(t, by, name).on(([id]) => heard.push(id))
+  topic(t, by, name).subscribe(([id]) => heard.push(id))
   topic(t, by, name).onGap(() => heard.push('gap'))
   return heard
 }
@@ -43,7 +43,7 @@ describe('a large message', () => {
     const { t, heard } = await listening(2, { seed: 1 })
     const payload = Buffer.alloc(15 * MB, 'a pattern of 21 bytes')
     let received: Uint8Array | undefined
-    topic(t, 1).on(([, bytes]) => (received ??= bytes))
+    topic(t, 1).subscribe(([, bytes]) => (received ??= bytes))
     for (const message of [['before'], ['large', payload], ['after']] as const) topic(t, 0).publish(message)
     await t.until(topic(t, 0).flush())
     expect(heard).toEqual(times(2, () => ['before', 'large', 'after']))

@@ -9,8 +9,8 @@ it('a new listener gets no message that its own member published earlier', async
   const second: number[] = []
   // These messages still wait when the first listener is added.
   for (const i of times(300, i => i)) prices.publish(i)
-  prices.on(message => {
-    if (first.push(message) === 1) prices.on(later => void second.push(later))
+  prices.subscribe(message => {
+    if (first.push(message) === 1) prices.subscribe(later => void second.push(later))
   })
   prices.publish(300)
   await t.run('100ms')

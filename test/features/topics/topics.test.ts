@@ -18,7 +18,7 @@ const topic = <T = unknown>(t: Cluster, by: number, name = 'prices') => mesh(t, 
 async function listenInAll(t: Cluster, name = 'prices'): Promise<{ message: unknown; from: Member }[][]> {
   const inboxes = t.meshes.map((_, i) => {
     const received: { message: unknown; from: Member }[] = []
-    topic(t, i, name).on((message, from) => void received.push({ message, from }))
+    topic(t, i, name).subscribe((message, from) => void received.push({ message, from }))
     return received
   })
   await t.run(50)
@@ -54,7 +54,7 @@ describe('a published message', () => {
     const t = await formed(2, { seed: 7002 })
     const received: unknown[] = []
     for (const listen of [topic<Price | undefined>(t, 0), topic<Price | undefined>(t, 0)])
-      listen.on(message => {
+      listen.subscribe(message => {
         received.push(message)
         if (message !== undefined) Object.assign(message, { price: 0 })
       })
@@ -82,7 +82,7 @@ describe('a published message', () => {
   it('shares one request with the others of the same turn, and goes only to members that listen', async () => {
     const t = await formed(3, { seed: 7004 })
     const heard = vi.fn()
-    topic(t, 1).on(heard)
+    topic(t, 1).subscribe(heard)
     await t.run(50)
     const served = (): number[] => t.meshes.map(member => member.stats().requestsServedTotal)
     const before = served()
@@ -124,10 +124,10 @@ describe('a publisher', () => {
     const t = await formed(1, { seed: 7010 })
     const prices = topic(t, 0)
     const received = [] as unknown[]
-    const stop = prices.on(message => received.push(message))
+    const stop = prices.subscribe(message => received.push(message))
     await t.until(mesh(t, 0).leave())
     expect(codeOf(() => prices.publish(1))).toBe('ERR_MESH_LEFT')
-    expect(codeOf(() => prices.on(() => {}))).toBe('ERR_MESH_LEFT')
+    expect(codeOf(() => prices.subscribe(() => {}))).toBe('ERR_MESH_LEFT')
     stop()
     await t.run(50)
     expect(received).toEqual([])
@@ -136,7 +136,7 @@ describe('a publisher', () => {
   it('does not hold a topic up for long behind a burst on thousands of others', async () => {
     const t = await formed(2, { seed: 7091 })
     const heard = vi.fn()
-    topic(t, 1).on(heard)
+    topic(t, 1).subscribe(heard)
     await t.run('1s')
     times(2_000, i => topic(t, 0, `user ${i}`).publish(i))
     topic(t, 0).publish('last')
@@ -148,7 +148,7 @@ describe('a publisher', () => {
     const t = await formed(1, { seed: 7012 })
     const request = asyncContext()
     const received: unknown[] = []
-    topic(t, 0).on((message, { self }) => received.push([message, self, request.getStore()]))
+    topic(t, 0).subscribe((message, { self }) => received.push([message, self, request.getStore()]))
     await request.run('ada', () => {
       topic(t, 0).publish('hello')
       // The simulator runs events in the async context of its caller. The listener must not see it.
@@ -163,8 +163,8 @@ describe('a listener', () => {
     const t = await formed(2, { seed: 7013 })
     const first: unknown[] = []
     const second: unknown[] = []
-    const stopFirst = topic(t, 0).on(message => first.push(message))
-    const stopSecond = topic(t, 0).on(message => second.push(message))
+    const stopFirst = topic(t, 0).subscribe(message => first.push(message))
+    const stopSecond = topic(t, 0).subscribe(message => second.push(message))
     const publish = async (message: unknown): Promise<void> => {
       await t.until(topic(t, 0).flush())
       topic(t, 1).publish(message)
@@ -177,7 +177,7 @@ describe('a listener', () => {
     stopSecond()
     await publish(3)
     expect([first, second]).toEqual([[1], [1, 2]])
-    topic(t, 0).on(message => first.push(message))
+    topic(t, 0).subscribe(message => first.push(message))
     await publish(4)
     expect(first).toEqual([1, 4])
     expect(second).toEqual([1, 2])
@@ -186,13 +186,13 @@ describe('a listener', () => {
   it('may throw or reject without harm to other listeners', async () => {
     const t = await formed(2, { seed: 7014 })
     const received: unknown[] = []
-    topic(t, 0).on(() => {
+    topic(t, 0).subscribe(() => {
       throw new Error('mine')
     })
-    topic(t, 0).on(async () => {
+    topic(t, 0).subscribe(async () => {
       throw new Error('mine too')
     })
-    topic(t, 0).on(message => received.push(message))
+    topic(t, 0).subscribe(message => received.push(message))
     await t.run(50)
     for (const i of times(3, i => i)) topic(t, 1).publish(i)
     await t.run(50)
@@ -202,7 +202,7 @@ describe('a listener', () => {
   it('may publish messages and stop itself while it runs', async () => {
     const t = await formed(2, { seed: 7015 })
     const received = await listenInAll(t, 'echoes')
-    const stop = topic<number>(t, 0).on(message => {
+    const stop = topic<number>(t, 0).subscribe(message => {
       if (message === 3) stop()
       topic(t, 0, 'echoes').publish(message)
       topic(t, 0).publish(message + 1)
@@ -230,7 +230,7 @@ describe('a listener', () => {
 describe('a topic', () => {
   it('names its subscribers, until they stop or crash', async () => {
     const t = await formed(4, { seed: 7019 })
-    const stops = [0, 1, 2].map(by => topic(t, by).on(() => {}))
+    const stops = [0, 1, 2].map(by => topic(t, by).subscribe(() => {}))
     const seenBy = (by: number): string[] =>
       topic(t, by)
         .subscribers()
@@ -256,17 +256,17 @@ describe('a topic', () => {
     expect(codeOf(() => prices.publish('x'.repeat(TOPIC_MESSAGE_BYTES_MAX)))).toBe('ERR_MESH_VALUE_TOO_LARGE')
     // UTF-8 takes two bytes for each of these characters.
     expect(() => prices.publish('é'.repeat(TOPIC_MESSAGE_BYTES_MAX / 2))).toThrow(/16777216 bytes/)
-    expect(() => prices.on('x' as never)).toThrow(/the listener of topic 'prices' to be a function/)
+    expect(() => prices.subscribe('x' as never)).toThrow(/the listener of topic 'prices' to be a function/)
     expect(() => prices.onGap('x' as never)).toThrow(/the gap listener of topic 'prices' to be a function/)
   })
 
   it('refuses a listener if the member already listens to 128 others', async () => {
     const t = await formed(1, { seed: 7018 })
-    const stops = times(LISTENED_MAX, i => topic(t, 0, `topic ${i}`).on(() => {}))
-    expect(() => topic(t, 0, 'one more').on(() => {})).toThrow(/listens to 128 topics already/)
-    topic(t, 0, 'topic 0').on(() => {})
+    const stops = times(LISTENED_MAX, i => topic(t, 0, `topic ${i}`).subscribe(() => {}))
+    expect(() => topic(t, 0, 'one more').subscribe(() => {})).toThrow(/listens to 128 topics already/)
+    topic(t, 0, 'topic 0').subscribe(() => {})
     stops[1]?.()
-    expect(topic(t, 0, 'one more').on(() => {})).toBeTypeOf('function')
+    expect(topic(t, 0, 'one more').subscribe(() => {})).toBeTypeOf('function')
   })
 })
 
@@ -275,7 +275,7 @@ it('does not name a publisher as left if its last messages come after its goodby
   const statuses = new Set<string>()
   mesh(t, 1)
     .topic('news')
-    .on((_, from) => statuses.add(from.status))
+    .subscribe((_, from) => statuses.add(from.status))
   await t.run('2s')
   const news = mesh(t, 0).topic('news')
   void mesh(t, 0).leave()

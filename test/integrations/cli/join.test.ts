@@ -38,7 +38,7 @@ it('join has minutes to hand its values over, because it may hold the whole cach
   const joined = join({ options: {}, show: () => {} } as unknown as Call)
   send('SIGINT')
   await joined
-  expect(leave.mock.calls).toEqual([[{ deadline: '5m' }]])
+  expect(leave.mock.calls).toEqual([[{ timeout: '5m' }]])
 })
 
 it('join tells others the addresses of --announce', async () => {

@@ -91,7 +91,7 @@ describe('RENAME', () => {
   })
 
   it('keeps the old name if the primary of the new one does not answer', async () => {
-    const t = await formed(3, { seed: 9, options: () => ({ timeout: '1s' }) })
+    const t = await formed(3, { seed: 9, options: () => ({ requestTimeout: '1s' }) })
     const send = serverAt(t, 0)()
     const [source] = keysHeldBy(t, 1, 0, 1)
     const [target] = keysHeldBy(t, 1, 2)
@@ -127,7 +127,7 @@ describe('RENAME', () => {
 })
 
 it('SMOVE goes on if the backup of its source is late', async () => {
-  const t = await formed(3, { seed: 7, options: () => ({ timeout: '1s' }) })
+  const t = await formed(3, { seed: 7, options: () => ({ requestTimeout: '1s' }) })
   const send = serverAt(t, 0, { backupAcks: 1 })()
   const [source] = keysHeldBy(t, 1, 1, 2)
   const [target] = keysHeldBy(t, 1, 0, 1)

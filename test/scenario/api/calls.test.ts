@@ -152,7 +152,7 @@ describe('a timeout', () => {
 
   it('for the whole mesh does not abort a call that waits for a load', async () => {
     const load = () => t.sleep('5s').then(() => 1)
-    const t: Cluster = await withProducts(2, 621, { load }, { options: { timeout: '200ms' } })
+    const t: Cluster = await withProducts(2, 621, { load }, { options: { requestTimeout: '200ms' } })
     expect(await t.until(products(t, 1).get(keyOf(t, 0)))).toBe(1)
   })
 

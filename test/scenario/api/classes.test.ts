@@ -41,7 +41,7 @@ it('the message of a topic may contain the classes of the mesh', async () => {
   const received: unknown[] = []
   mesh(t, 1)
     .topic('prices')
-    .on(message => void received.push(message))
+    .subscribe(message => void received.push(message))
   await t.run('1s')
   mesh(t, 0)
     .topic('prices')
@@ -54,8 +54,8 @@ it('a message with a class that the listeners lack is one gap, in its place amon
   const t = await formed(2, { seed: 13_107, options: index => ({ classes: index === 0 ? { Decimal } : {} }) })
   const received: unknown[] = []
   const prices = mesh(t, 1).topic('prices')
-  prices.on(message => void received.push(message))
-  prices.on(() => {})
+  prices.subscribe(message => void received.push(message))
+  prices.subscribe(() => {})
   prices.onGap(() => received.push('gap'))
   await t.run('1s')
   for (const message of [1, new Decimal(2), 3]) mesh(t, 0).topic('prices').publish(message)

@@ -132,7 +132,7 @@ describe('while a newcomer gets its copies slowly', () => {
 
   it('a member without keys leaves, and does not wait for them', { tags: ['long'] }, async () => {
     const t = await duringJoin(9110, [1, 1, 0, 1])
-    await t.until(mesh(t, 2).leave({ deadline: '1m' }), '1s')
+    await t.until(mesh(t, 2).leave({ timeout: '1m' }), '1s')
   })
 
   it('the newcomer may be stopped, because the only data member has all of its values', async () => {

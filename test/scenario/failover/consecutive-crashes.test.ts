@@ -61,7 +61,7 @@ it('a member hands all records over while another process crashes again and agai
   await t.until(products(t, 0).setMany(KEYS.map(key => [key, 1])))
   t.crash(3)
   await t.run('4s')
-  const leaving = t.meshes[2]?.leave({ deadline: '3s' })
+  const leaving = t.meshes[2]?.leave({ timeout: '3s' })
   for (let round = 0; round < 11; round++) {
     t.restart(3)
     await t.run(150)

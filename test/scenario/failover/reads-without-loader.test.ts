@@ -57,7 +57,7 @@ describe('a stored value', () => {
   })
 
   it('is found at a backup that is not in sync, if the new primary falls silent too', async () => {
-    const t = await withProducts(5, 707, { backups: 2 }, { options: { timeout: '500ms' } })
+    const t = await withProducts(5, 707, { backups: 2 }, { options: { requestTimeout: '500ms' } })
     const products = mesh(t, 4).cache<string>('products')
     await t.until(products.setMany(KEYS.map(key => [key, 'lamp'] as const)))
     await t.run('1s')

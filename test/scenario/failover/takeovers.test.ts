@@ -243,7 +243,7 @@ it('two newcomers fetch the rest from the last member, which has left before all
   t.restart(1)
   t.restart(2)
   await t.run('500ms')
-  await t.until(mesh(t, 0).leave({ deadline: '10s' }))
+  await t.until(mesh(t, 0).leave({ timeout: '10s' }))
   note.mockRestore()
   await t.run('2s')
   expect(await t.until(products(t, 1).getMany(keys))).toEqual(keys)

@@ -21,7 +21,7 @@ async function meshWithOrigin(seed: number, options: object = {}, faults: Cluste
   const cache = (by: number) => mesh(t, by).cache('products') as unknown as LoadingCache<number>
   const get = (key: string, by = 1) => t.until(cache(by).get(key))
   const invalidate = (key: string, version?: number | bigint | string, by = 2) =>
-    t.until(cache(by).invalidate(key, { version }))
+    t.until(cache(by).invalidate(key, { rowVersion: version }))
   return { t, origin, cache, get, invalidate, key: keyOf(t, 0) }
 }
 
@@ -32,7 +32,7 @@ describe('an invalidation with a row version', () => {
     origin.rows.set(key, 5)
     expect(await invalidate(key, 5)).toBe(true)
     expect(await get(key)).toBe(5)
-    const again = await t.until(Promise.all(times(6, i => cache(i % 3).invalidate(key, { version: 5 }))))
+    const again = await t.until(Promise.all(times(6, i => cache(i % 3).invalidate(key, { rowVersion: 5 }))))
     expect(again).toEqual(times(6, () => false))
     expect([await get(key), origin.loads]).toEqual([5, 2])
   })
@@ -122,7 +122,7 @@ describe('an invalidation with a row version', () => {
     t.cut([0], [1, 2])
     await t.run('10s')
     origin.rows.set(key, 5)
-    expect(await t.until(cache(0).invalidate(key, { version: 5 }))).toBe(false)
+    expect(await t.until(cache(0).invalidate(key, { rowVersion: 5 }))).toBe(false)
     // The clocks of the two sides may differ by the delay of a message.
     await t.run('1s')
     await t.until(cache(1).set(key, 4))
@@ -130,7 +130,7 @@ describe('an invalidation with a row version', () => {
     await t.run('20s')
     expect([0, 1].map(by => primaryOfKey(t, key, { by }))).toEqual([0, 0])
     expect(await t.until(cache(0).get(key))).toBe(4)
-    expect(await t.until(cache(0).invalidate(key, { version: 5 }))).toBe(true)
+    expect(await t.until(cache(0).invalidate(key, { rowVersion: 5 }))).toBe(true)
     expect(await t.until(cache(0).get(key))).toBe(5)
   })
 
@@ -138,9 +138,9 @@ describe('an invalidation with a row version', () => {
     const { t, cache, get, key } = await meshWithOrigin(1208, { backups: 2 })
     await get(key)
     t.pause(1)
-    const error = await errorOf(t, cache(0).invalidate(key, { version: 5, timeout: '300ms' }))
+    const error = await errorOf(t, cache(0).invalidate(key, { rowVersion: 5, timeout: '300ms' }))
     expect(error.code).toBe('ERR_MESH_BACKUPS')
-    const again = watch(t, cache(0).invalidate(key, { version: 5, timeout: '30s' }))
+    const again = watch(t, cache(0).invalidate(key, { rowVersion: 5, timeout: '30s' }))
     await t.run('100ms')
     expect(again.state).toBe('pending')
     t.resume(1)
@@ -151,7 +151,7 @@ describe('an invalidation with a row version', () => {
   it('makes the value stale with `soft: true`', async () => {
     const { t, cache, get, key } = await meshWithOrigin(1209, { staleWhileRevalidate: '1m' })
     await get(key)
-    expect(await t.until(cache(2).invalidate(key, { version: 5, soft: true }))).toBe(true)
+    expect(await t.until(cache(2).invalidate(key, { rowVersion: 5, soft: true }))).toBe(true)
     expect(await t.until(cache(1).getEntry(key, { load: false }))).toMatchObject({ value: 0, stale: true })
   })
 
@@ -159,9 +159,9 @@ describe('an invalidation with a row version', () => {
     'is refused if its version has no order: %s',
     async version => {
       const { t, cache, key } = await meshWithOrigin(1210)
-      const error = await errorOf(t, cache(1).invalidate(key, { version: version as never }))
+      const error = await errorOf(t, cache(1).invalidate(key, { rowVersion: version as never }))
       expect(error.code).toBe('ERR_MESH_OPTION')
-      expect(error.message).toContain("Expected version of invalidate of cache 'products' to be a whole number")
+      expect(error.message).toContain("Expected rowVersion of invalidate of cache 'products' to be a whole number")
       expect(error.message).toContain('take it from a sequence')
     }
   )
@@ -175,4 +175,15 @@ it('an invalidation without a version drops the value each time, and does not ca
   expect([await invalidate(key), await invalidate(key), await get(key)]).toEqual([true, false, 0])
   expect(await invalidate(key)).toBe(true)
   expect(stored).toEqual([[key, 9]])
+})
+
+it('invalidateMany drops each value, and does not call the writer', async () => {
+  const written: string[] = []
+  const writer = async (key: string) => void written.push(key)
+  const { t, origin, cache, get } = await meshWithOrigin(1212, { writer })
+  for (const key of ['lamp', 'desk']) await get(key)
+  origin.rows.set('lamp', 25).set('desk', 90)
+  expect(await t.until(cache(2).invalidateMany(['lamp', 'missing', 'desk']))).toEqual([true, false, true])
+  expect(await t.until(cache(1).getMany(['lamp', 'desk']))).toEqual([25, 90])
+  expect(written).toEqual([])
 })

@@ -149,11 +149,6 @@ describe('keys that are loaded together', () => {
     expect(error.errors.size).toBeGreaterThan(490)
     for (const keyError of error.errors.values()) expect(keyError).toMatchObject({ code: 'ERR_MESH_TIMEOUT' })
   })
-
-  it('need a cache with `load` too, not only `loadMany`', async () => {
-    const t = await formed(1, { seed: 965 })
-    expect(() => mesh(t, 0).cache('c', { ttl: '1h', loadMany: () => [] } as never)).toThrow(/given together with load/)
-  })
 })
 
 describe('getOrSetMany', () => {
@@ -332,4 +327,18 @@ it.each([
 ] as [string, LoadMany][])('a %s of rejected promises fails the call, and not the process', async (_, loadMany) => {
   const t = await withProducts(1, 1147, { loadMany, load: () => 'one' } as never)
   expect(isMeshError(await errorOf(t, products(t, 0).getMany(['a', 'b'])))).toBe(true)
+})
+
+it('a cache with only loadMany loads through it, and infers its types from it', async () => {
+  const calls: (readonly string[])[] = []
+  const loadMany = async (keys: readonly string[]) => {
+    calls.push(keys)
+    return keys.map(key => (key === '' ? new Error('no name') : key.length))
+  }
+  const t = await formed(2, { seed: 1390, start: member => void member.cache('lengths', { ttl: '1h', loadMany }) })
+  const lengths: LoadingCache<number> = mesh(t, 1).cache('lengths', { ttl: '1h', loadMany })
+  expect(await t.until(lengths.get('lamp'))).toBe(4)
+  expect(await t.until(lengths.getMany(['lamp', 'mug', 'chair']))).toEqual([4, 3, 5])
+  expect(await t.until(lengths.refresh('mug'))).toBe(3)
+  expect(calls.flat().sort()).toEqual(['chair', 'lamp', 'mug', 'mug'])
 })

@@ -8,7 +8,7 @@ import { errorOf, formed, keyOf, mesh, orOurError, products, times } from '../..
 
 const FAULTS = {
   crashes: (t: Cluster) => t.crash(0),
-  leaves: (t: Cluster) => void mesh(t, 0).leave({ deadline: '1s' })
+  leaves: (t: Cluster) => void mesh(t, 0).leave({ timeout: '1s' })
 }
 
 /** The test can change how long a call takes. */

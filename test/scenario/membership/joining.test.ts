@@ -10,7 +10,7 @@ import { ConnectTimeout, DIAL_STEP_MS_MAX } from '../../../lib/base/ports/transp
 import { seeds } from '../../../lib/cluster/discovery/sources.ts'
 import { PARTITIONS } from '../../../lib/cluster/placement/hash.ts'
 import { Process } from '../../../lib/sim/world.ts'
-import { type Cluster, cluster } from '../../../lib/testing.ts'
+import { type Cluster, cluster, type SimulatedMesh } from '../../../lib/testing.ts'
 import { formed, mesh, newcomer, times, watch } from '../../support/scenario.ts'
 
 const CARTS = times(40, i => `cart-${i}`)
@@ -22,7 +22,7 @@ function fail(): never {
 }
 
 /** Records how many members each process sees when it becomes ready. */
-function countMembersAtReady(): { memberCounts: number[]; start: (member: Mesh) => void } {
+function countMembersAtReady(): { memberCounts: number[]; start: (member: SimulatedMesh) => void } {
   const memberCounts: number[] = []
   return {
     memberCounts,
@@ -34,7 +34,7 @@ function countMembersAtReady(): { memberCounts: number[]; start: (member: Mesh) 
 }
 
 /** Members 0 to 2 have carts, and member 3 has crashed. All know only the address of member 0. */
-async function withCarts(seed: number, start: (member: Mesh) => void): Promise<Cluster> {
+async function withCarts(seed: number, start: (member: SimulatedMesh) => void): Promise<Cluster> {
   const t = await formed(4, { seed, start, seeds: [0] })
   t.crash(3)
   await t.run('5s')

@@ -36,6 +36,8 @@ describe('a wrong call', () => {
     ['ERR_MESH_OPTION', 'or write the value with set', 'getOrSet', 'k', LOAD, { backupAcks: 1 }],
     ['ERR_MESH_OPTION', 'backupAcks is for writes', 'getOrSetMany', ['k'], LOAD, { backupAcks: 0 }],
     ['ERR_MESH_OPTION', 'at most 1', 'waitForBackups', { backupAcks: 2 }],
+    ['ERR_MESH_OPTION', "Did you mean 'rowVersion'?", 'invalidate', 'k', { version: 1 }],
+    ['ERR_MESH_OPTION', "Unknown option 'rowVersion'", 'invalidateMany', ['k'], { rowVersion: 1 }],
     ['ERR_MESH_OPTION', "Unknown option 'tll'", 'set', 'k', 'v', { tll: 1 }],
     ['ERR_MESH_OPTION', 'to be an object, got 5', 'get', 'k', 5],
     ['ERR_MESH_OPTION', 'to be an AbortSignal', 'get', 'k', { signal: {} }],

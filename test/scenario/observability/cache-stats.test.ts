@@ -113,7 +113,7 @@ it('is not safe to stop while it leaves, and has the only copies', { tags: ['lon
   await t.until(products(t, 0).setMany(times(200, i => [`key-${i}`, 'x'.repeat(20_000)])))
   await t.run('1s')
   t.crash(3)
-  void mesh(t, 0).leave({ deadline: '5s' })
+  void mesh(t, 0).leave({ timeout: '5s' })
   await t.run('4s')
   expect(mesh(t, 0).stats().primaryPartitions).toBe(0)
   expect(mesh(t, 0).health().safeToStop.ok).toBe(false)

@@ -151,7 +151,7 @@ describe('the warnings of a split', () => {
     const { t } = await warningMesh(4, 9469)
     t.cut([0, 1], [2, 3])
     await t.run('4s')
-    await t.until(mesh(t, 0).leave({ deadline: 0 }))
+    await t.until(mesh(t, 0).leave({ timeout: 0 }))
     await t.run('20s')
     const after = vi.spyOn((mesh(t, 0) as LocalMember).modules.clock, 'after')
     await t.run('20s')

@@ -166,7 +166,7 @@ it('getMany waits while its values arrive', async () => {
 
 /** Member 0 publishes a megabyte a second, for so many seconds. All members listen. */
 async function flood(t: Cluster, seconds: number): Promise<void> {
-  for (const member of t.meshes) member.topic('flood').on(() => {})
+  for (const member of t.meshes) member.topic('flood').subscribe(() => {})
   for (let sent = 0; sent < 20 * seconds; sent++) {
     mesh(t, 0).topic('flood').publish(new Uint8Array(50_000))
     await t.run('50ms')

@@ -47,7 +47,7 @@ it('a member of weight 0 has no last changes, and exits before the slow member',
   const { t } = await withSlowWriter(3, { options: index => ({ weight: index === 1 ? 0 : 1 }) })
   void mesh(t, 0).leave()
   await t.run('1s')
-  await t.until(mesh(t, 1).leave({ deadline: '50s' }))
+  await t.until(mesh(t, 1).leave({ timeout: '50s' }))
   expect(mesh(t, 0).state).toBe('leaving')
 })
 

@@ -33,7 +33,7 @@ it('a leave completes by its deadline if one link is broken and the other one is
   t.disconnect(0, 1)
   await t.run('10ms')
   const beganMs = t.now
-  await t.until(mesh(t, 0).leave({ deadline: '400ms' }))
+  await t.until(mesh(t, 0).leave({ timeout: '400ms' }))
   expect(t.now - beganMs).toBeLessThan(600)
 })
 
@@ -42,14 +42,14 @@ it('a leave does not wait until its deadline for a batch to a member that hangs'
   await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'value'])))
   await t.run('2s')
   t.pause(1)
-  expect(await t.until(mesh(t, 0).leave({ deadline: '6s' }), '5500ms')).toMatchObject({ remaining: { records: 0 } })
+  expect(await t.until(mesh(t, 0).leave({ timeout: '6s' }), '5500ms')).toMatchObject({ remaining: { records: 0 } })
 })
 
 /** Member 0 has the only copy of its values, and has just given its partitions up. */
-async function resigned(seed: number, deadline: '5s' | '20s') {
+async function resigned(seed: number, timeout: '5s' | '20s') {
   const t = await withProducts(3, seed, { backups: 0 })
   await t.until(products(t, 1).setMany(KEYS.map(key => [key, key])))
-  const left = watch(t, mesh(t, 0).leave({ deadline }))
+  const left = watch(t, mesh(t, 0).leave({ timeout }))
   while (!t.partsOf(0).topology.isLeaving()) await t.run(1)
   return { t, left }
 }
@@ -88,7 +88,7 @@ it('a member that has stalled takes the word of a leaving one that nobody has de
   const t = await withProducts(2, 4)
   void products(t, 0).getOrSet(keyOf(t, 1), () => t.sleep('9s').then(() => 1))
   await t.run('10ms')
-  void mesh(t, 0).leave({ deadline: '20s' })
+  void mesh(t, 0).leave({ timeout: '20s' })
   await t.run('1s')
   const declaredDead = vi.fn()
   t.partsOf(1).membership.declaredDead.on(declaredDead)

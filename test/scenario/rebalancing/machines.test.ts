@@ -80,7 +80,7 @@ describe('the members of one machine', () => {
 
   it('give up their partitions together if all of them leave, so that none becomes a replica of everything', async () => {
     const t = await filled(8411)
-    for (const index of RIGHT) void mesh(t, index).leave({ deadline: index === 4 ? '1s' : '20s' })
+    for (const index of RIGHT) void mesh(t, index).leave({ timeout: index === 4 ? '1s' : '20s' })
     await t.run('700ms')
     expect(RIGHT.map(index => mesh(t, index).stats().primaryPartitions)).toEqual([0, 0, 0, 0])
     await t.run('20s')

@@ -75,7 +75,7 @@ it('the backups answer for a blocked member that leaves, while its copies wait f
   const t = await withProducts(3, 9614, { load }, { options: { transferRate: '64kb' } })
   await t.until(products(t, 0).setMany(KEYS.map((key, i) => [key, VALUES[i]])))
   await t.run('6s')
-  void mesh(t, 2).leave({ deadline: '25s' })
+  void mesh(t, 2).leave({ timeout: '25s' })
   await t.run('1s')
   t.pause(2)
   await t.until(products(t, 0).getMany(KEYS))
@@ -221,7 +221,7 @@ it('a member that leaves takes the time that a busy successor needs', async () =
 
 it('a member that leaves warns if its deadline was too short', async () => {
   const t = await filled(9803, '80kb')
-  await t.until(mesh(t, 0).leave({ deadline: '1s' }))
+  await t.until(mesh(t, 0).leave({ timeout: '1s' }))
   expect(mesh(t, 0).memberStats().warnings).toMatchObject([{ code: 'CACHEMESH_LEAVE_LATE' }])
 })
 
@@ -238,7 +238,7 @@ it.each([1, 2, 3])(
     await t.run('2s')
     for (const index of fresh) t.restart(index)
     await t.run('500ms')
-    await t.until(Promise.all(old.map(index => mesh(t, index).leave({ deadline: '10s' }))))
+    await t.until(Promise.all(old.map(index => mesh(t, index).leave({ timeout: '10s' }))))
     await t.run('5s')
     expect(await t.until(products(t, 3).size())).toBe(1_800)
   }
@@ -255,7 +255,7 @@ it('a rolling deploy keeps all values if each member resigns before its successo
   for (const index of [0, 1, 2]) {
     t.restart(3 + index)
     await t.run('500ms')
-    await t.until(mesh(t, index).leave({ deadline: '10s' }))
+    await t.until(mesh(t, index).leave({ timeout: '10s' }))
   }
   await t.run('5s')
   expect(await t.until(products(t, 3).size())).toBe(2_400)

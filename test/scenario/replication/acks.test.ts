@@ -309,7 +309,7 @@ describe('waitForBackups', () => {
   it('reports an unknown outcome after a primary has left before its records had moved', async () => {
     const t = await startCluster(8236, 3)
     await t.until(products(t, 0).setMany(KEYS.map((key, i) => [key, i])))
-    await t.until(mesh(t, 1).leave({ deadline: 1 }))
+    await t.until(mesh(t, 1).leave({ timeout: 1 }))
     expect(await errorOf(t, products(t, 0).waitForBackups())).toMatchObject({
       outcome: 'unknown',
       acked: 0,
@@ -478,7 +478,7 @@ it('a backup confirms writes while two large keys of their partition change in e
 
 it('a backup gets a large batch that takes longer than the timeout to arrive', async () => {
   // The simulated link needs 40 ms for it.
-  const t = await withProducts(2, 8291, { maxValueBytes: '9mb' }, { options: { timeout: '30ms' } })
+  const t = await withProducts(2, 8291, { maxValueBytes: '9mb' }, { options: { requestTimeout: '30ms' } })
   const cache = mesh(t, 0).cache('products')
   await t.until(cache.set(keyOf(t, 0), new Uint8Array(8_000_000)))
   await t.until(cache.waitForBackups({ timeout: '500ms' }))

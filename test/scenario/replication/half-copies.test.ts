@@ -70,6 +70,6 @@ it('a leave loses no value if the next primary has a half copy, and has heard of
   await t.until(products(t, 1).invalidateTag('sale'))
   await t.run('2s')
   // The copies get half of the deadline. The next primary fetches the rest.
-  await t.until(mesh(t, 0).leave({ deadline: '10s' }))
+  await t.until(mesh(t, 0).leave({ timeout: '10s' }))
   expect(await t.until(products(t, 1).size())).toBe(24 * 40)
 })

@@ -200,7 +200,7 @@ it('a list survives an update while its primary hangs, and its backup has left w
   const t = await startWithLists(3, 1)
   const key = KEYS.find(key => rankedMembers(t)(key).join() === '1,2,0') as string
   t.pause(1)
-  await t.until(mesh(t, 2).leave({ deadline: '1s' }))
+  await t.until(mesh(t, 2).leave({ timeout: '1s' }))
   await t.run('5s')
   const addBolt = () => lists(t, 0).update(key, now => [...(now ?? []), 'bolt'])
   expect(await errorOf(t, addBolt())).toMatchObject({ code: 'ERR_MESH_UNAVAILABLE', retryable: true })

@@ -41,7 +41,7 @@ export class Hints {
 
   /** The subscription outlasts a single wait, because other members take some time to learn of it. */
   listen(): void {
-    this.#unsubscribe ??= this.#topic.on(hints => {
+    this.#unsubscribe ??= this.#topic.subscribe(hints => {
       for (const hint of hints) this.#onHint(hint)
     })
   }

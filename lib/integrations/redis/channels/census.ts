@@ -65,7 +65,7 @@ export class Census {
 
   /** Counts the subscribers of this server, until the returned function is called. */
   add(server: Counted): () => void {
-    this.#stopAnswering ??= this.#questions.on(([id, question], from) => {
+    this.#stopAnswering ??= this.#questions.subscribe(([id, question], from) => {
       if (from.self) return
       const counts = this.#countHere(question)
       this.#answersTo(from.id).publish([id, fitsIntoMessage(counts) ? counts : null])
@@ -90,7 +90,7 @@ export class Census {
   async #requestCounts(question: Question): Promise<(Counts | null)[]> {
     const awaited = new Set(this.#others())
     if (awaited.size === 0) return []
-    this.#stopListening ??= this.#answersTo(this.#mesh.id).on(([id, counts], from) =>
+    this.#stopListening ??= this.#answersTo(this.#mesh.id).subscribe(([id, counts], from) =>
       this.#open.get(id)?.(from.id, counts)
     )
     const id = ++this.#lastId

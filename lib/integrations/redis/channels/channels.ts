@@ -115,7 +115,7 @@ export class Channels {
   #listen(): void {
     const topic = this.#topic
     this.#stops.push(
-      topic.on(([channel, text, kind]) => this.#receive([Buffer.from(channel), Buffer.from(text), kind])),
+      topic.subscribe(([channel, text, kind]) => this.#receive([Buffer.from(channel), Buffer.from(text), kind])),
       topic.onGap(() => {
         for (const client of this.#clients) client.cutOff('gap')
       }),

@@ -53,7 +53,7 @@ declare function saveNumber(id: string, n: number | undefined): void
 declare function maybe(id: string): Promise<Product | undefined>
 declare function row(id: string): Promise<Product | null>
 
-const mesh: Mesh = await createMesh({ name: 'shop', secret: process.env.MESH_SECRET })
+const mesh: Mesh = await createMesh({ name: 'shop', secret: process.env.CACHEMESH_SECRET })
 await sharedMesh({
   name: 'shop',
   listen: process.env.LISTEN,
@@ -282,7 +282,7 @@ try {
 }
 const off = mesh.on('join', member => same<Member, typeof member>(true))
 off()
-const left = await mesh.leave({ deadline: '2s' })
+const left = await mesh.leave({ timeout: '2s' })
 same<LeaveResult, typeof left>(true)
 
 // Mistakes.
