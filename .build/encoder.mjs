@@ -1,10 +1,11 @@
 /**
- * A plugin that bundles the encoder of msgpackr into the package.
+ * Plugins that bundle the encoder of msgpackr into the package.
  *
  * As a dependency, msgpackr would bring a native addon for its decoder, and the install script of that addon makes
  * `pnpm add` fail. A private copy is also out of reach of the extensions that an application registers with msgpackr.
  */
 import { join } from 'node:path'
+import { replaceText } from './replace.mjs'
 
 export const MSGPACKR = join(import.meta.dirname, '..', 'node_modules', 'msgpackr')
 
@@ -15,13 +16,11 @@ export const MSGPACKR = join(import.meta.dirname, '..', 'node_modules', 'msgpack
 const DECODING_METHODS = /^\tunpack\(source, options\) \{[\s\S]*?(?=^\})/gm
 const EXTENSION_READERS = /^currentExtensions\[(?:.*\{\n[\s\S]*?^\})?.*/gm
 
-export const bundledEncoder = {
-  name: 'bundled encoder',
-  // The entry for Node would look for the addon.
-  resolveId: id => (id === 'msgpackr' ? join(MSGPACKR, 'pack.js') : null),
-  transform: (code, id) => (id.endsWith(join('msgpackr', 'unpack.js')) ? withoutDecoder(code) : null)
-}
+const DECODER = /msgpackr[\\/]unpack\.js$/
 
-function withoutDecoder(code) {
-  return code.replace(DECODING_METHODS, '').replace(EXTENSION_READERS, '')
-}
+export const bundledEncoder = [
+  // The entry for Node would look for the addon.
+  { name: 'bundled encoder', resolveId: id => (id === 'msgpackr' ? join(MSGPACKR, 'pack.js') : null) },
+  replaceText({ name: 'no decoding methods', modules: DECODER, pattern: DECODING_METHODS, replacement: '' }),
+  replaceText({ name: 'no extension readers', modules: DECODER, pattern: EXTENSION_READERS, replacement: '' })
+]
