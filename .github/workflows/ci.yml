@@ -4,6 +4,8 @@ on:
   push:
     branches: [main]
   pull_request:
+  # A release runs these tests on its tag.
+  workflow_call:
 
 permissions:
   contents: read
@@ -18,7 +20,7 @@ jobs:
     timeout-minutes: 90
     # .ci/run installs Debian packages, and some tests run a process as another user. Both need root.
     container:
-      image: node:20.20.2-bookworm
+      image: node:24.16.0-bookworm
       options: --init
     steps:
       - uses: actions/checkout@v5
@@ -28,7 +30,7 @@ jobs:
           persist-credentials: false
       - name: Let git read the checkout, which belongs to the runner's user
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - name: Install micromamba, which provides the newer versions of Node.js
+      - name: Install micromamba, which provides the other versions of Node.js
         uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

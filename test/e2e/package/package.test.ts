@@ -27,8 +27,8 @@ const PEERS = ['@nestjs/cache-manager', '@nestjs/common', '@opentelemetry/api', 
 /** This Node, and the programs that CI names in the environment. */
 const NODES = [
   { name: 'this Node', program: process.execPath },
+  { name: 'Node 20', program: process.env.NODE20 },
   { name: 'Node 22', program: process.env.NODE22 },
-  { name: 'Node 24', program: process.env.NODE24 },
   { name: 'the newest Node', program: process.env.NODE_NEWEST }
 ].filter(isThere)
 const BUN = { name: 'Bun', program: process.env.BUN }
