@@ -7,7 +7,7 @@
 FROM node:24-slim
 
 WORKDIR /app
-RUN npm install --ignore-scripts --no-audit --no-fund cachemesh@1 && npm cache clean --force
+RUN npm install --ignore-scripts --no-audit --no-fund cachemesh@0.1 && npm cache clean --force
 ENV PATH=/app/node_modules/.bin:$PATH CACHEMESH_NAME=shop
 USER node
 
