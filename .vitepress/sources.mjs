@@ -9,10 +9,11 @@ export const ROOT = join(import.meta.dirname, '..')
 const DOCS = 'lib/docs'
 const INDEX = `${DOCS}/README.md`
 /** A longer group of the sidebar is collapsed, unless it has the current page. */
-const OPEN_ITEMS_MAX = 8
+const OPEN_ITEMS_MAX = 12
 
 /** The last group of the sidebar, in its order. */
 const PROJECT = {
+  'demo/auction/README.md': 'project/complete-application',
   'CHANGELOG.md': 'project/changelog',
   'CONTRIBUTING.md': 'project/contributing',
   'lib/README.md': 'project/map',

@@ -2,7 +2,7 @@
  * One process of a Dutch auction: prices fall until somebody buys. This file is the whole application, and any number of
  * processes can run it. They share their cache, sessions, rate limit, Socket.IO events and cron job through the mesh.
  *
- * `npm run example` starts three of them. lib/docs/start/complete-application.md walks through the code.
+ * `npm run example` starts three of them. README.md walks through the code.
  */
 import { createServer } from 'node:http'
 import { createMesh } from 'cachemesh'

@@ -133,7 +133,7 @@ it('refuses a port that is no number', () => {
 
 it('is quoted exactly on its page', () => {
   const read = (path: string): string => readFileSync(join(ROOT, path), 'utf8')
-  const quotes = [...read('lib/docs/start/complete-application.md').matchAll(/^```typescript\n([\s\S]*?)^```/gm)]
+  const quotes = [...read('demo/auction/README.md').matchAll(/^```typescript\n([\s\S]*?)^```/gm)]
   expect(quotes.length).toBeGreaterThan(5)
   for (const [, quote] of quotes) expect(read('demo/auction/server.ts')).toContain(quote)
 })

@@ -18,15 +18,15 @@ const ENTRIES: Readonly<Record<string, readonly [summary: string, guide: string]
   drizzle: ['A query cache for Drizzle ORM.', 'integrations/drizzle.md'],
   health: ['Liveness and readiness probes.', 'operations/observability.md'],
   keyv: ['A store for Keyv, and so for cacheable and cache-manager.', 'integrations/keyv.md'],
-  lock: ['Distributed locks, leader election, and cron jobs that run in one process.', 'integrations/locks.md'],
-  memcached: ['A server for Memcached clients.', 'integrations/other-languages.md'],
+  lock: ['Distributed locks, leader election, and cron jobs that run in one process.', 'features/locks.md'],
+  memcached: ['A server for Memcached clients.', 'features/redis-and-memcached.md'],
   nest: ['A module that replaces the `CacheModule` of Nest.', 'integrations/nest.md'],
   next: ['The cache handlers of Next.js.', 'integrations/next.md'],
   opentelemetry: ['Spans for reads, writes and loads.', 'operations/observability.md'],
   postgres: ['Invalidation of cached rows when they change in PostgreSQL.', 'integrations/postgres.md'],
   prometheus: ['Metrics for Prometheus.', 'operations/observability.md'],
   'rate-limit': ['Stores for the rate limiters of Express, Hono, Fastify and Nest.', 'integrations/rate-limits.md'],
-  redis: ['A server for Redis clients.', 'integrations/other-languages.md'],
+  redis: ['A server for Redis clients.', 'features/redis-and-memcached.md'],
   register: [
     'This entry has no exports. Preload it with `node --import cachemesh/register app.js`: it starts a member and a Redis server inside the process, and sets `REDIS_URL`, or the variables that you name, before your application loads.',
     'start/replace-redis.md#run-an-unchanged-application'
