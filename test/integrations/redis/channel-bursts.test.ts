@@ -16,7 +16,7 @@ function slowServer() {
     publish,
     flush: async () => {},
     onGap: vi.fn(),
-    on: (hear: () => void) => publish.mockImplementation(hear)
+    subscribe: (listener: () => void) => publish.mockImplementation(listener)
   }
   const channels = new Channels(topic as never, { add: vi.fn() } as never)
   const names = {

@@ -7,8 +7,11 @@ import { Turns } from '../../../lib/integrations/server/turns.ts'
 
 it('a burst reaches the subscribers in order over several turns, written once for each protocol', async () => {
   vi.spyOn(Turns.prototype, 'shouldYield', 'get').mockReturnValue(true)
-  const on = vi.fn((_: (message: Buffer[]) => void) => () => {})
-  const channels = new Channels({ on, onGap: vi.fn(), flush: async () => {} } as never, { add: vi.fn() } as never)
+  const subscribe = vi.fn((_: (message: Buffer[]) => void) => () => {})
+  const channels = new Channels(
+    { subscribe, onGap: vi.fn(), flush: async () => {} } as never,
+    { add: vi.fn() } as never
+  )
   const heard: Written[] = []
   const client = {
     channels: new Set('a'),
@@ -18,7 +21,7 @@ it('a burst reaches the subscribers in order over several turns, written once fo
   }
   for (const protocol of [2, 2, 3])
     channels.update({ ...client, protocol, push: heard.push.bind(heard) } as never, ['a'])
-  for (const text of 'xy') on.mock.lastCall?.[0]([Buffer.from('a'), Buffer.from(text)])
+  for (const text of 'xy') subscribe.mock.lastCall?.[0]([Buffer.from('a'), Buffer.from(text)])
   await nextTurn()
   expect(heard).toHaveLength(3)
   await nextTurn()
