@@ -31,7 +31,7 @@ const SEARCHES = [
   ['consistency', 'concepts/consistency'],
   ['latency', 'reference/benchmarks'],
   ['architecture', 'concepts/how-it-works'],
-  ['lock', 'integrations/locks'],
+  ['lock', 'features/locks'],
   ['Socket.IO', 'integrations/socket-io']
 ] as const
 

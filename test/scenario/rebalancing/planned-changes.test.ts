@@ -238,7 +238,8 @@ it.each([1, 2, 3])(
     await t.run('2s')
     for (const index of fresh) t.restart(index)
     await t.run('500ms')
-    await t.until(Promise.all(old.map(index => mesh(t, index).leave({ timeout: '10s' }))))
+    // At this rate, one copy of each value takes about 10 s, and two take twice as long.
+    await t.until(Promise.all(old.map(index => mesh(t, index).leave({ timeout: '10500ms' }))))
     await t.run('5s')
     expect(await t.until(products(t, 3).size())).toBe(1_800)
   }
