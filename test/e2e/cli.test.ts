@@ -63,7 +63,18 @@ describe('cachemesh', () => {
     expect((await done('keys', 'plain')).trim().split('\n').sort()).toEqual(['hat:1', 'sock:1'])
     await done('clear', 'plain', '--prefix', 'hat:')
     expect((await done('keys', 'plain')).trim()).toBe('sock:1')
-    expect(await done('clear', '--tag', 'category:mugs')).toMatch('are deleted')
+  })
+
+  it('clear deletes the values with a tag, in one cache or in all', async () => {
+    await members[0]?.ask('set', 'mug:red', 1, ['red'])
+    await members[0]?.ask('set', 'mug:blue', 1, ['blue'])
+    const mugs = async () => (await done('keys', 'plain', '--prefix', 'mug:')).trim().split('\n').sort()
+    await done('clear', 'products', '--tag', 'red')
+    expect(await mugs()).toEqual(['mug:blue', 'mug:red'])
+    await done('clear', 'plain', '--tag', 'red')
+    expect(await mugs()).toEqual(['mug:blue'])
+    await done('clear', '--tag', 'blue')
+    expect(await run('get', 'plain', 'mug:blue')).toMatchObject({ code: 1 })
   })
 
   it('explain tells who has a key, and what has happened to it', async () => {
