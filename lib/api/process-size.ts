@@ -6,8 +6,8 @@
 const MB = 1024 ** 2
 /** Node, the code, V8's young generation at its size in Node 24, and buffers that wait for the garbage collector. */
 const BASE_BYTES = 300 * MB
-/** A second V8 heap with the same code. */
-const THREAD_BYTES = 100 * MB
+/** A second V8 heap, with the same code and a young generation of its own. */
+const THREAD_BYTES = 200 * MB
 /** The slabs have dead cells, and V8 lets its heap grow to a multiple of the table of holders. */
 const PER_MEMORY_BYTE = 1.5
 

@@ -14,7 +14,7 @@ describe('the size of a process', () => {
   })
 
   it('has a second heap with `thread`', () => {
-    expect(processBytes({ ...settings, thread: true }) / MB).toBe(1_300)
+    expect(processBytes({ ...settings, thread: true }) / MB).toBe(1_400)
   })
 })
 
