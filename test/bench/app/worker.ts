@@ -102,7 +102,8 @@ async function runAtRate(phase: Phase, requestsPerS: number, untilMs: number): P
   do {
     requests.push(request(phase))
     dueMs = Math.min(untilMs, dueMs - (1_000 * Math.log(1 - random.float())) / requestsPerS)
-    if (dueMs > nowMs()) await sleep(Math.ceil(dueMs - nowMs()))
+    const waitMs = dueMs - nowMs()
+    if (waitMs > 0) await sleep(Math.ceil(waitMs))
   } while (dueMs < untilMs)
   await Promise.all(requests)
 }

@@ -95,7 +95,8 @@ export class LoadGenerator {
     while (isRunning()) {
       requests.push(this.#request(writeShare, log))
       dueMs -= (1_000 * Math.log(1 - this.#random.float())) / requestsPerS
-      if (dueMs > performance.now()) await sleep(Math.ceil(dueMs - performance.now()))
+      const waitMs = dueMs - performance.now()
+      if (waitMs > 0) await sleep(Math.ceil(waitMs))
     }
     await Promise.all(requests)
   }
