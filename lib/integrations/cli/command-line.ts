@@ -29,7 +29,6 @@ export function invocationOf(argv: readonly string[]): Invocation {
     throw new WrongUsage(`Expected a command: ${Object.keys(COMMANDS).join(', ')}. ${seeHelp()}`)
   }
   const command = Object.hasOwn(COMMANDS, name) ? COMMANDS[name] : undefined
-  if (name === 'tag') throw new WrongUsage("There is no command 'tag'. Did you mean cachemesh clear --tag <tag>?")
   if (command === undefined) {
     throw new WrongUsage(`There is no command '${name}'. There are: ${Object.keys(COMMANDS).join(', ')}. ${seeHelp()}`)
   }
@@ -74,14 +73,20 @@ function checkOptions(name: string, { options }: Command, given: readonly Option
 }
 
 function checkArguments(name: string, command: Command, args: readonly string[]): void {
+  const { fewest, most, qualifier } = arityOf(command)
+  if (args.length >= fewest && args.length <= most) return
   const expected = command.arguments.length
-  const isList = command.arguments.at(-1)?.includes('…')
-  const isOptional = command.arguments.at(-1)?.startsWith('[')
-  if (args.length === expected || (args.length > expected ? isList : isOptional && args.length === expected - 1)) return
-  const count = `${isList ? 'at least ' : ''}${isOptional ? 'at most ' : ''}${expected} ${expected === 1 ? 'argument' : 'arguments'}`
+  const count = `${qualifier}${expected} ${expected === 1 ? 'argument' : 'arguments'}`
   throw new WrongUsage(
     `Expected ${count} in cachemesh ${usageOf(name, command)}, got ${args.length}. Write for example: ${command.examples[0]}`
   )
+}
+
+function arityOf({ arguments: names }: Command): { fewest: number; most: number; qualifier: string } {
+  const last = names.at(-1) ?? ''
+  if (last.includes('…')) return { fewest: names.length, most: Number.POSITIVE_INFINITY, qualifier: 'at least ' }
+  if (last.startsWith('[')) return { fewest: names.length - 1, most: names.length, qualifier: 'at most ' }
+  return { fewest: names.length, most: names.length, qualifier: '' }
 }
 
 /** The mesh would reject an empty string too, but its error message is written for programmers, not for shell users. */

@@ -27,7 +27,7 @@ describe('the command line', () => {
       /^Expected 2 arguments in cachemesh get <cache> <key>, got 1\. .*: cachemesh get products lamp/
     ],
     [['get', 'products', 'lamp', '--ttl', '1h'], /get takes no --ttl. See cachemesh get --help/],
-    [['tag', 'summer'], /Did you mean cachemesh clear --tag <tag>\?/],
+    [['postgres'], /^Expected at least 1 argument/],
     [['clear', 'products', 'pages'], /^Expected at most 1 argument/],
     [['clear', '--tag', ''], /^Expected a value for --tag, got an empty string\. .*variable/],
     [['get', 'products', ''], /^Expected a value for <key>/],
