@@ -31,7 +31,7 @@ describe('two processes of Next.js', () => {
   beforeAll(async () => {
     dir = mkdtempSync(join(tmpdir(), 'cachemesh-next-'))
     cpSync(join(import.meta.dirname, 'application'), dir, { recursive: true })
-    const { stdout } = await run('npm', ['pack', '--ignore-scripts', '--silent', '--pack-destination', dir], ROOT)
+    const { stdout } = await run('npm', ['pack', '--ignore-scripts', '--silent', ROOT], dir)
     await run('npm', [...installArgs(), `./${stdout.trim()}`], dir)
     await linesUntil('ready', start('serving.mjs'))
     await run('npx', ['next', 'build'], dir)
