@@ -239,6 +239,8 @@ describe('a value that a process cannot decode', () => {
       await t.until(products(t, 0).set(key, 'foreign'))
       expect(await t.until(reads[i]?.(key) as Promise<unknown>)).toBe('row')
       expect((await errorOf(t, cache.get(key, { load: false }))).code).toBe('ERR_MESH_VALUE')
+      await t.until(cache.invalidate(key))
+      expect(await t.until(cache.get(key, { load: false }))).toBeUndefined()
     }
     expect(warnings).toEqual(['CACHEMESH_UNDECODABLE'])
   })
