@@ -154,7 +154,7 @@ export class TakeoverScheduler {
    */
   #isAwaitingReplies({ role, progressTracker }: Partition): boolean {
     const { awaited } = progressTracker
-    return role === 'taking' && awaited.length > 0 && awaited.every(id => this.#deps.topology.isHealthy(id))
+    return role === 'taking' && awaited.length > 0 && awaited.every(id => this.#deps.topology.isResponsive(id))
   }
 
   /**

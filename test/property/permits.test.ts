@@ -41,7 +41,7 @@ class Member {
     const answers = {
       primaryOfKey: () => this.view[0],
       members: () => this.view.map(member => record(member)),
-      isHealthy: (peer: string) => this.links.has(peer)
+      isResponsive: (peer: string) => this.links.has(peer)
     }
     const topology = fakeTopology(answers, { self: id })
     const stats = new Stats()

@@ -57,6 +57,11 @@ export class HolderRouter {
     return this.#holderByThread.get(peer) ?? peer
   }
 
+  /** Whether the member that confirms this holder's invalidations is a straggler. A data thread can stand in for one. */
+  confirmsLate(holder: PeerId): boolean {
+    return holder !== this.#local?.holder && this.#deps.topology.isStraggler(this.#recipientFor(holder))
+  }
+
   /** A message that is `delivered` needs no confirmation. One that is `sent` may be lost. */
   send(holder: PeerId, message: HolderMessage): 'delivered' | 'sent' {
     if (holder === this.#local?.holder) {

@@ -13,7 +13,7 @@ const COSTS = {
 
 export function memberOf(pid: number, more: Partial<Member> = {}): Member {
   const facts = { addresses: [], zone: undefined, host: 'web', weight: 1, status: 'alive', self: pid === 1 } as const
-  return { id: `id${pid}`, name: `web[${pid}]`, pid, relay: undefined, ...facts, ...more }
+  return { id: `id${pid}`, name: `web[${pid}]`, pid, relay: undefined, straggler: false, ...facts, ...more }
 }
 
 interface Counts {

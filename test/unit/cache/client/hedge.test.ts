@@ -6,7 +6,7 @@ function hedgedTo(...replicas: string[]): string[] {
   const asked: string[] = []
   const deps = {
     client: { begin: (peer: string) => ({ departure: asked.push(peer) }) },
-    topology: { self: 'reader', replicasOf: () => replicas, isHealthy: () => true },
+    topology: { self: 'reader', replicasOf: () => replicas, isResponsive: () => true },
     monotonicReads: { seenStamp: () => 0 },
     stats: { readsHedgedTotal: 0 },
     budget: new HedgeBudget()

@@ -30,7 +30,7 @@ function coalescerWith(answers: Partial<Topology>, primary: PendingReadDeps['pri
   const topology = fakeTopology({
     state: 'ready',
     partitionOf: () => 0,
-    isHealthy: () => true,
+    isResponsive: () => true,
     isReachable: () => true,
     hasMinMembers: () => true,
     ...answers

@@ -35,9 +35,9 @@ describe('a peer', () => {
     )
 
   it('is healthy if it is linked and answers', () => {
-    expect(peer({}).isHealthy('a')).toBe(true)
+    expect(peer({}).isResponsive('a')).toBe(true)
     for (const is of [{ linked: false }, { silent: true }, { suspected: true }])
-      expect(peer(is).isHealthy('a')).toBe(false)
+      expect(peer(is).isResponsive('a')).toBe(false)
   })
 
   it('is cut off if it has no link or is suspected, and not if it is merely slow', () => {
