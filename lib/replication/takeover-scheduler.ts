@@ -150,7 +150,7 @@ export class TakeoverScheduler {
   }
 
   /**
-   * Replies are pending, and all from healthy members. Waiting for a silent one would delay each slice by `SILENT_MS`.
+   * Replies are pending, and all from responsive members. Waiting for a silent one would delay each slice by `SILENT_MS`.
    */
   #isAwaitingReplies({ role, progressTracker }: Partition): boolean {
     const { awaited } = progressTracker

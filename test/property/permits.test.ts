@@ -12,6 +12,7 @@ import { OriginPermits } from '../../lib/cache/origin-limit/permits.ts'
 import { CallFailed, type OpenCall } from '../../lib/cluster/rpc/client.ts'
 import type { MessageOf, Reply } from '../../lib/cluster/rpc/messages.ts'
 import type { Departure } from '../../lib/cluster/rpc/outbox.ts'
+import type { Responsiveness } from '../../lib/cluster/topology/topology.ts'
 import { Process, seededRandom, World } from '../../lib/sim/world.ts'
 import { FakeServer, fake, fakeTopology } from '../support/fake-context.ts'
 import { record } from '../support/member-record.ts'
@@ -41,7 +42,7 @@ class Member {
     const answers = {
       primaryOfKey: () => this.view[0],
       members: () => this.view.map(member => record(member)),
-      isResponsive: (peer: string) => this.links.has(peer)
+      responsivenessOf: (peer: string): Responsiveness => (this.links.has(peer) ? 'prompt' : 'cutOff')
     }
     const topology = fakeTopology(answers, { self: id })
     const stats = new Stats()

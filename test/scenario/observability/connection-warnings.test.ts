@@ -100,7 +100,10 @@ it('a member refuses an unauthenticated peer, warns once with the reason, and co
 })
 
 describe('a member whose event loop runs late again and again', () => {
-  /** Makes member 0 late by up to this time, twice a second, for two minutes. */
+  /**
+   * Makes member 0 late by up to this time, twice a second, for two minutes. Simulated turns end on multiples of their
+   * length, so with exactly the 200 ms of a tick, every tick could fall between two turns and be on time.
+   */
   async function warningsWhileLate(size: number, ms: number, isStarved = false): Promise<readonly Warning[]> {
     const { t, warnings } = collectWarnings(size)
     await t.run('5s')
@@ -114,13 +117,13 @@ describe('a member whose event loop runs late again and again', () => {
   }
 
   it('warns once, and recommends a thread if its own code blocks it', async () => {
-    expect(await warningsWhileLate(2, 200)).toMatchObject([
+    expect(await warningsWhileLate(2, 190)).toMatchObject([
       { code: 'CACHEMESH_BUSY', message: expect.stringMatching(/was blocked.*thread: true/) }
     ])
   })
 
   it('warns of too little CPU time if other programs have the CPU', async () => {
-    const warnings = await warningsWhileLate(2, 200, true)
+    const warnings = await warningsWhileLate(2, 190, true)
     expect(warnings).toMatchObject([
       { code: 'CACHEMESH_BUSY', message: expect.stringContaining('gets too little CPU time') }
     ])

@@ -1,4 +1,4 @@
-/** A loop of calls that need no I/O yields to the event loop (requests.md Q12). */
+/** Neither a loop of calls nor an overload makes the turns of the event loop long (requests.md Q12). */
 import { expect, it } from 'vitest'
 import type { Mesh } from '../../../lib/index.ts'
 import { type Process, World } from '../../../lib/sim/world.ts'
@@ -139,4 +139,56 @@ it('does not delay reads in short turns, and starts the timer for only one in ei
     await t.run('10ms')
   }
   expect(deferrals).toBe(2)
+})
+
+/** Two members, of which the first has lagged twice. It has a near copy of `key`. */
+async function laggingMember(size = 2) {
+  const time = plantWorkTime()
+  const t = await withProducts(size, 3)
+  const key = keyOf(t, size - 1)
+  await t.until(products(t, size - 1).set(key, 'row'))
+  await t.until(products(t, 0).get(key))
+  t.slow(0, '100ms')
+  await t.run('600ms')
+  t.slow(0, 0)
+  await t.run('50ms')
+  return { t, time, key }
+}
+
+it('a lagging member renders the pages of many connections over many turns, and answers its peers in between', async () => {
+  const { t, time, key } = await laggingMember()
+  const pagesByTime = new Map<number, number>()
+  const renderPage = async () => {
+    for (let read = 0; read < 3; read++) await products(t, 0).get(key)
+    time.work(2)
+    pagesByTime.set(t.now, (pagesByTime.get(t.now) ?? 0) + 1)
+  }
+  const pages = watch(t, Promise.all(times(64, renderPage)))
+  await t.until(products(t, 1).set(keyOf(t, 0), 'new'))
+  expect(pages.state).toBe('pending')
+  await t.run('100ms')
+  expect(pages.state).toBe('fulfilled')
+  // A turn has 5 ms, and its last step may deliver two results.
+  expect(Math.max(...pagesByTime.values())).toBeLessThanOrEqual(4)
+})
+
+it('a lagging member delivers errors too, and stops queueing when the lag has ended', async () => {
+  const { t, key } = await laggingMember()
+  const read = watch(t, products(t, 0).get(key))
+  const refused = watch(t, products(t, 0).get(null as never))
+  await t.run(0)
+  expect([read.state, refused.state]).toEqual(['pending', 'pending'])
+  await t.run('6s')
+  expect([read.state, refused.state]).toEqual(['fulfilled', 'rejected'])
+  await t.until(products(t, 0).get(key))
+  const later = watch(t, products(t, 0).get(key))
+  await t.run(0)
+  expect(later.value).toBe('row')
+})
+
+it('a member that is alone queues no results, however much it lags', async () => {
+  const { t, key } = await laggingMember(1)
+  const read = watch(t, products(t, 0).get(key))
+  await t.run(0)
+  expect(read.value).toBe('row')
 })

@@ -6,7 +6,7 @@ function hedgedTo(...replicas: string[]): string[] {
   const asked: string[] = []
   const deps = {
     client: { begin: (peer: string) => ({ departure: asked.push(peer) }) },
-    topology: { self: 'reader', replicasOf: () => replicas, isResponsive: () => true },
+    topology: { self: 'reader', replicasOf: () => replicas, responsivenessOf: () => 'prompt' },
     monotonicReads: { seenStamp: () => 0 },
     stats: { readsHedgedTotal: 0 },
     budget: new HedgeBudget()

@@ -30,7 +30,7 @@ function coalescerWith(answers: Partial<Topology>, primary: PendingReadDeps['pri
   const topology = fakeTopology({
     state: 'ready',
     partitionOf: () => 0,
-    isResponsive: () => true,
+    responsivenessOf: () => 'prompt',
     isReachable: () => true,
     hasMinMembers: () => true,
     ...answers

@@ -24,18 +24,30 @@ describe('the replicas of a partition', () => {
 })
 
 describe('a peer', () => {
-  const peer = (is: { linked?: boolean; silent?: boolean; suspected?: boolean }): Topology =>
+  const peer = (is: { linked?: boolean; silent?: boolean; suspected?: boolean; straggling?: boolean }): Topology =>
     fakeTopology(
       {},
       {
         links: fake({ has: () => is.linked ?? true }),
         client: fake({ isSilent: () => is.silent ?? false }),
+        stragglerDetector: { stragglers: new Set(is.straggling ? ['a'] : []) },
         membership: fake({ peers: fake({ isSuspect: () => is.suspected ?? false }) })
       }
     )
 
-  it('is healthy if it is linked and answers', () => {
-    expect(peer({}).isResponsive('a')).toBe(true)
+  it.each([
+    ['prompt', {}],
+    ['silent', { silent: true }],
+    ['straggling', { straggling: true }],
+    ['straggling', { straggling: true, silent: true }],
+    ['cutOff', { straggling: true, suspected: true }],
+    ['cutOff', { silent: true, linked: false }]
+  ])('is %s if it is %j', (responsiveness, is) => {
+    expect(peer(is).responsivenessOf('a')).toBe(responsiveness)
+  })
+
+  it('is responsive if it is linked and answers, even late', () => {
+    for (const is of [{}, { straggling: true }]) expect(peer(is).isResponsive('a')).toBe(true)
     for (const is of [{ linked: false }, { silent: true }, { suspected: true }])
       expect(peer(is).isResponsive('a')).toBe(false)
   })
