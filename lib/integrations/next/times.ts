@@ -1,6 +1,10 @@
 /** The times of Next: moments by its own clock, and durations in seconds. */
-import type { Duration } from '../../index.ts'
+import type { CallOptions, Duration } from '../../index.ts'
 import { exactTtl } from '../shared/exact-ttl.ts'
+
+/** How long a page waits for one call of the mesh. After that, Next goes on without the cache. */
+export const WAIT_MS_MAX = 1_000
+export const READ_OPTIONS: CallOptions = { timeout: WAIT_MS_MAX }
 
 /** Next uses this clock for the age of its entries. `Date.now()` may differ from it after the system time was set. */
 export function nowMs(): number {

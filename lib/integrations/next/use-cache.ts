@@ -6,7 +6,7 @@ import { shortKey } from '../shared/short-key.ts'
 import { within } from '../shared/waiting.ts'
 import { type Joined, type NextMesh, replace } from './next-mesh.ts'
 import type { Durations, KnownRevalidations } from './revalidations.ts'
-import { ttlOf } from './times.ts'
+import { READ_OPTIONS, ttlOf, WAIT_MS_MAX } from './times.ts'
 
 /** `CacheEntry` of Next. `timestamp` is in milliseconds, and the durations are in seconds. */
 export interface UseCacheEntry {
@@ -36,17 +36,19 @@ type StoredEntry = Omit<UseCacheEntry, 'value'> & {
 /** Next expects `get` to wait for a pending render. This timeout keeps a render that hangs from blocking its key. */
 const RENDER_MS_MAX = 10_000
 
+interface PendingEntry {
+  readonly rendering: Promise<unknown>
+  readonly storing: Promise<void>
+}
+
 export function useCacheHandler(mesh: NextMesh): UseCacheHandler {
   /** Entries that this process still renders or stores. */
-  const pending = new Map<string, { readonly rendering: Promise<unknown>; readonly storing: Promise<void> }>()
+  const pending = new Map<string, PendingEntry>()
   return {
     async get(key, softTags) {
       const entry = pending.get(key)
-      if (entry !== undefined) await within(RENDER_MS_MAX, entry.rendering)
-      return mesh.attempt(async joined => {
-        await entry?.storing
-        return usable(joined, key, softTags)
-      })
+      if (entry !== undefined && !(await isStoredInTime(entry))) return undefined
+      return mesh.read(joined => usable(joined, key, softTags))
     },
 
     async set(key, pendingEntry) {
@@ -72,8 +74,14 @@ export function useCacheHandler(mesh: NextMesh): UseCacheHandler {
   }
 }
 
+async function isStoredInTime({ rendering, storing }: PendingEntry): Promise<boolean> {
+  await within(RENDER_MS_MAX, rendering)
+  const isStored = storing.then(() => true)
+  return (await within(WAIT_MS_MAX, isStored)) === true
+}
+
 async function usable(joined: Joined, key: string, softTags: string[]): Promise<UseCacheEntry | undefined> {
-  const stored = await entriesOf(joined).get(shortKey(key))
+  const stored = await entriesOf(joined).get(shortKey(key), READ_OPTIONS)
   if (stored === undefined) return undefined
   const { bytes, known, ...entry } = stored
   const state = await joined.revalidations.stateOf([...entry.tags, ...softTags], entry.timestamp, known)
