@@ -1,5 +1,5 @@
-import { expect, it } from 'vitest'
-import { drained } from '../../../lib/adapters/node-runtime.ts'
+import { expect, it, onTestFinished, vi } from 'vitest'
+import { drained, nodeClock } from '../../../lib/adapters/node-runtime.ts'
 import { ResultQueue } from '../../../lib/api/result-queue.ts'
 import { times } from '../../support/scenario.ts'
 import { ManualClock } from '../cluster/rpc/manual-clock.ts'
@@ -81,4 +81,11 @@ it('keeps at most 4,096 results beyond the next turn', async () => {
   const { call, turn } = setUp()
   for (let id = 0; id < 5_000; id++) void call(id, 1)
   expect((await turn()).length).toBe(5_000 - 4_096)
+})
+
+it('delivers results while the timers of an application are faked', async () => {
+  vi.useFakeTimers()
+  onTestFinished(() => void vi.useRealTimers())
+  const queue = new ResultQueue(nodeClock(), { setBacklog: () => {} }, TURN_MS)
+  expect(await queue.add(Promise.resolve('row'))).toBe('row')
 })
