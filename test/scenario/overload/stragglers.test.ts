@@ -158,6 +158,8 @@ describe('the keys of a straggler', () => {
     const load = (): string => `row ${loads.push(key)}`
     const read = () => (call === 'get' ? products(t, 2).get(key) : products(t, 2).getOrSet(key, load))
     await overload(t, 0)
+    // These reads wait for the straggler, and teach the reader that its answers take a second.
+    for (let i = 0; i < 3; i++) await t.until(products(t, 2).has(key))
     expect(await msOf(t, read())).toBeLessThan(150 + LOAD_MS + 5)
     await t.run('5s')
     expect(await msOf(t, read())).toBeLessThan(10)
