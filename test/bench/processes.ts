@@ -38,6 +38,13 @@ export class Processes {
     execArgv: readonly string[] = [],
     startMsMax = START_MS_MAX
   ): Promise<Program<First>> {
+    const program = this.launch<First>(name, plan, execArgv, startMsMax)
+    await program.started
+    return program
+  }
+
+  /** Like `program`, but returns as soon as the process exists. */
+  launch<First>(name: string, plan: object, execArgv: readonly string[], startMsMax: number): Program<First> {
     const child = fork(join(import.meta.dirname, `${name}.js`), [JSON.stringify(plan)], {
       env: this.#env(),
       execArgv: [...execArgv],
@@ -45,9 +52,7 @@ export class Processes {
       stdio: ['ignore', 'inherit', 'inherit', 'ipc']
     })
     this.#watch(child)
-    const program = new Program<First>(name, child, startMsMax)
-    await program.started
-    return program
+    return new Program<First>(name, child, startMsMax)
   }
 
   /** Starts another server on a free port. Resolves as soon as the server answers. */
