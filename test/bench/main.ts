@@ -8,7 +8,7 @@ const BENCHMARKS: Record<string, { readonly about: string; readonly nodeFlags?: 
   app: { about: 'CPU time, latency and stale reads of a whole application, beside Redis and other caches' },
   production: { about: 'HTTP servers with PostgreSQL over a network: cold, empty, warm, and around a deploy' },
   calls: { about: 'throughput and latency of single calls, beside Redis' },
-  busy: { about: 'latency while the other processes are busy with their own work' },
+  busy: { about: 'pods under CPU quotas, beside Redis: steady load, one overloaded pod, a join and a deploy' },
   replay: { about: 'database calls for a trace file of your own, beside Redis' },
   rss: { about: 'the resident memory of a full process, beside the documented size of its container' },
   repair: { about: 'a rolling deploy and two crashes of processes that hold gigabytes' },
