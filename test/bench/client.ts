@@ -2,7 +2,6 @@
  * The client process of one contender, which follows the orders of its parent. Each caller waits for its answer, and
  * then asks for the next key at once. Every answer is checked.
  */
-import { setTimeout as sleep } from 'node:timers/promises'
 import { type Contender, type ContenderPlan, contender } from './contenders.ts'
 import { quantile } from './rounds.ts'
 import './steady.ts'
@@ -39,8 +38,6 @@ export type Order =
       readonly operation: Operation
       readonly callers: number
       readonly ms: number
-      /** A call begins each time, whether or not the last one has ended. `callers` has no effect then. */
-      readonly everyMs?: number
       /** The calls are too short to measure each one. */
       readonly untimed?: boolean
     }
@@ -51,8 +48,6 @@ export interface Slice {
   readonly callsPerS: number
   readonly p50Us: number
   readonly p99Us: number
-  readonly p999Us: number
-  readonly slowestUs: number
   /** CPU time of the client for each call. */
   readonly cpuUs: number
 }
@@ -103,19 +98,16 @@ class Client {
     return { done: true }
   }
 
-  async #run({ operation, callers, ms, untimed = false, everyMs = 0 }: Order & { do: 'run' }): Promise<Slice> {
+  async #run({ operation, callers, ms, untimed = false }: Order & { do: 'run' }): Promise<Slice> {
     await this.#contender.prepare?.(this.#keys)
     const latencies = new Float64Array(LATENCIES_MAX)
     const tally = { calls: 0 }
     const cpu = process.cpuUsage()
     const began = performance.now()
     const until = began + ms
-    const callersDone =
-      everyMs > 0
-        ? [this.#paced(operation, everyMs, tally, latencies, until)]
-        : Array.from({ length: callers }, () =>
-            untimed ? this.#untimed(tally, until) : this.#timed(operation, tally, latencies, until)
-          )
+    const callersDone = Array.from({ length: callers }, () =>
+      untimed ? this.#untimed(tally, until) : this.#timed(operation, tally, latencies, until)
+    )
     await Promise.all(callersDone)
     const tookMs = performance.now() - began
     const { user, system } = process.cpuUsage(cpu)
@@ -125,8 +117,6 @@ class Client {
       callsPerS: tally.calls / (tookMs / 1_000),
       p50Us: untimed ? Number.NaN : quantile(measured, 0.5) * 1_000,
       p99Us: untimed ? Number.NaN : quantile(measured, 0.99) * 1_000,
-      p999Us: untimed ? Number.NaN : quantile(measured, 0.999) * 1_000,
-      slowestUs: untimed ? Number.NaN : quantile(measured, 1) * 1_000,
       cpuUs: (user + system) / tally.calls
     }
   }
@@ -138,27 +128,6 @@ class Client {
       latencies[tally.calls++ % LATENCIES_MAX] = after - now
       now = after
     }
-  }
-
-  /** A caller that waits for a slow answer begins no other calls meanwhile, and so hides how many would be slow. */
-  async #paced(
-    operation: Operation,
-    everyMs: number,
-    tally: { calls: number },
-    latencies: Float64Array,
-    until: number
-  ): Promise<void> {
-    const calls: Promise<void>[] = []
-    for (let dueMs = performance.now(); dueMs < until; dueMs += everyMs) {
-      await sleep(dueMs - performance.now())
-      const beganMs = performance.now()
-      calls.push(
-        this.#call(operation).then(() => {
-          latencies[tally.calls++ % LATENCIES_MAX] = performance.now() - beganMs
-        })
-      )
-    }
-    await Promise.all(calls)
   }
 
   async #call(operation: Operation): Promise<void> {
