@@ -24,6 +24,7 @@ const WORST: Readonly<Record<string, 'min' | 'max'>> = {
   cachemesh_members: 'min',
   cachemesh_safe_to_stop: 'min',
   cachemesh_refused_by: 'max',
+  cachemesh_straggling: 'max',
   cachemesh_event_loop_delay_seconds: 'max',
   cachemesh_origin_lag_seconds: 'max',
   cachemesh_region_lag_seconds: 'max',
@@ -53,6 +54,8 @@ interface Scrape {
   readonly members: readonly { readonly report: MemberStats; readonly labels: Sample['labels'] }[]
   /** Members that have not answered in time. */
   readonly silent: number
+  /** The labels of the stragglers among them. */
+  readonly silentStragglers: readonly Sample['labels'][]
 }
 
 interface ScrapedMetric extends Omit<Metric, 'samples'> {
@@ -129,7 +132,7 @@ function textOf(mesh: Mesh, scrape: Scrape): string {
 }
 
 function ownScrape(mesh: Mesh): Scrape {
-  return { members: [{ report: mesh.memberStats(), labels: {} }], silent: 0 }
+  return { members: [{ report: mesh.memberStats(), labels: {} }], silent: 0, silentStragglers: [] }
 }
 
 async function scrapeOfAll(mesh: Mesh, { all, timeout = TIMEOUT }: MetricsOptions): Promise<Scrape> {
@@ -141,9 +144,11 @@ async function scrapeOfAll(mesh: Mesh, { all, timeout = TIMEOUT }: MetricsOption
   const asked = members.filter(({ host }) => !sameHost || host === own?.host)
   const names = new Map(members.map(({ id, name }) => [id, name]))
   const answered = new Set(reports.map(({ member }) => member))
+  const silent = asked.filter(({ id }) => !answered.has(id))
   return {
     members: reports.map(report => ({ report, labels: { member: names.get(report.member) ?? report.member } })),
-    silent: asked.filter(({ id }) => !answered.has(id)).length
+    silent: silent.length,
+    silentStragglers: silent.filter(({ straggler }) => straggler).map(({ name }) => ({ member: name }))
   }
 }
 
@@ -175,11 +180,15 @@ function helpOf({ help, todo }: Metric): string {
 }
 
 function samplesFrom(metric: Metric): ScrapedMetric['samples'] {
-  return ({ members }) =>
-    members
+  return ({ members, silentStragglers }) => {
+    const reported = members
       .flatMap(({ report, labels }) => withLabels(metric.samples(report), labels))
       // A member of another release may lack a number.
       .filter(({ value }) => Number.isFinite(value))
+    if (metric.name !== 'cachemesh_straggling') return reported
+    // A straggler often misses the timeout, and a gap in this series would reset the alert that is about it.
+    return [...reported, ...silentStragglers.map(labels => ({ labels, value: 1 }))]
+  }
 }
 
 /** In the OpenMetrics format, `prom-client` adds `_total` by itself. */

@@ -80,6 +80,26 @@ it('answers for all members of the mesh or of the host, and counts those that do
   ])
 })
 
+it('names a straggler, also if it does not answer in time', async () => {
+  const t = cluster(4, { seed: 1 })
+  await t.run('5s')
+  const [first, second] = t.meshes as [Mesh, Mesh]
+  expect(samplesIn(metricsText(second), 'cachemesh_straggling')).toEqual(['cachemesh_straggling 0'])
+  for (let stall = 0; stall < 5; stall++) {
+    t.pause(1)
+    await t.run('700ms')
+    t.resume(1)
+    await t.run('10ms')
+  }
+  expect(samplesIn(metricsText(second), 'cachemesh_straggling')).toEqual(['cachemesh_straggling 1'])
+  t.pause(1)
+  const all = await t.until(metricsText(first, { all: true, timeout: '300ms' }))
+  expect(samplesIn(all, 'cachemesh_members_silent')).toEqual(['cachemesh_members_silent 1'])
+  expect(samplesIn(all, 'cachemesh_straggling').filter(line => line.endsWith(' 1'))).toEqual([
+    'cachemesh_straggling{member="member-1[2]"} 1'
+  ])
+})
+
 it('counts reads by cache and source, and durations in rising buckets', async () => {
   const text = metricsText(await busyMember())
   expect(samplesIn(text, 'cachemesh_reads_total')).toContain(
