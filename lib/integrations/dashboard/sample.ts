@@ -34,6 +34,8 @@ export interface MemberSample {
   readonly weight: number
   /** True if it has missed several samples, so that its metrics are outdated. */
   readonly isSilent: boolean
+  /** True while its event loop keeps stalling, as `straggler` in `mesh.members`. It may be silent too. */
+  readonly isStraggler: boolean
   /** Its share of the keys, from 0 to 1. */
   readonly share: number
   /** Its reads since the previous sample, by the source of the answer. */
@@ -176,6 +178,7 @@ export class Tallies {
         status: member.status,
         weight: member.weight,
         isSilent: (known.get(member.id)?.missed ?? 0) > MISSED_MAX,
+        isStraggler: member.straggler,
         readsPerSecond: perSecond(steps.get(member.id)?.reads, seconds),
         ...stateOf(known.get(member.id)?.report, partitions)
       })),

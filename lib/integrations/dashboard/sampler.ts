@@ -4,10 +4,12 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { isMeshError, type Mesh } from '../../index.ts'
+import { reportTimeoutMs } from '../shared/stragglers.ts'
 import type { Journal } from './journal.ts'
 import { type Sample, Tallies } from './sample.ts'
 
 const PERIOD_MS = 1_000
+const REPORT_MS_MAX = 500
 
 export class Sampler {
   readonly #mesh: Mesh
@@ -80,7 +82,7 @@ export class Sampler {
   }
 
   async #collect(): Promise<Sample> {
-    const reports = await this.#mesh.allMemberStats({ timeout: '500ms' })
+    const reports = await this.#mesh.allMemberStats({ timeout: reportTimeoutMs(this.#mesh.members, REPORT_MS_MAX) })
     this.#last = this.#tallies.sample(this.#mesh, reports, Date.now(), performance.now())
     this.#journal.noteWarnings(this.#mesh.members, reports)
     this.#noteMoves(this.#tallies.moved)

@@ -19,6 +19,7 @@ export function crowdedSample(): Sample {
     status: 'alive' as const,
     weight: 1,
     isSilent: false,
+    isStraggler: false,
     share: 1 / MEMBERS,
     readsPerSecond: READS,
     records: 20_000,

@@ -276,6 +276,17 @@ describe.skipIf(isMissing)('the dashboard', () => {
     await opened.close()
   })
 
+  it('marks a straggler as such, although it has missed samples', async () => {
+    const sample = crowdedSample()
+    const members = sample.members
+      .slice(0, 4)
+      .map((member, i) => ({ ...member, isStraggler: i === 3, isSilent: i === 3 }))
+    const opened = await phoneWith({ ...sample, members })
+    await opened.locator('#members-ring .straggler', { hasText: 'straggler' }).waitFor()
+    expect(await opened.locator('#members li').last().textContent()).toMatch(/is a straggler.*from their backups/)
+    await opened.close()
+  })
+
   it('shows who leaves and who joins', async () => {
     const [, , last] = shops
     await last?.ask('leave')

@@ -98,6 +98,12 @@ describe('a sample', () => {
     expect(looks[1]?.map(({ share }) => share)).toEqual([0.5, 0.5])
   })
 
+  it('marks a straggler even without its report', () => {
+    const mesh = { name: 'shop', members: [one, memberOf(2, { straggler: true })] }
+    const { members } = new Tallies().sample(mesh, [reportOf(1)], 0, 0)
+    expect(members.map(({ isStraggler }) => isStraggler)).toEqual([false, true])
+  })
+
   it('has the other regions, with the longest lag of all members', () => {
     const reports = [90, 12_000].map((lagMs, i) => reportOf(i + 1, { regions: { us: { lagMs } } }))
     const { regions } = new Tallies().sample({ name: 'shop', members: [one, two] }, reports, 0, 0)

@@ -35,11 +35,11 @@ export function byHost(members, factsOf = member => member) {
   return groups
 }
 
-export const isResponsive = ({ isSilent, status }) => !isSilent && status === 'alive'
-const isWell = member => isResponsive(member) && member.safeToStop.ok && !(member.diskLagMs > 5_000)
+export const isPrompt = ({ isSilent, isStraggler, status }) => !isSilent && !isStraggler && status === 'alive'
+const isWell = member => isPrompt(member) && member.safeToStop.ok && !(member.diskLagMs > 5_000)
 
 function urgencyOf(member) {
-  if (!isResponsive(member)) return 2
+  if (!isPrompt(member)) return 2
   return isWell(member) ? 0 : 1
 }
 

@@ -1,10 +1,11 @@
 /** The parts of the dashboard that are words and numbers: sources, members, caches, events, hot keys. */
-import { isResponsive, sortOut } from './crowd.js'
+import { isPrompt, sortOut } from './crowd.js'
 import { bytesText, byId, countText, durationText, element, keyText, percentText, rateText, setText, shareText, timeText } from './format.js'
 
 const EVENTS_MAX = 60
 /** The share of reads inside the process covers this many samples, which come once a second. */
 const RECENT_SAMPLES = 10
+const STRAGGLER_TEXT = 'Its event loop keeps stalling, so its keys are read from their backups.'
 
 const SOURCES = {
   near: 'its own copy',
@@ -94,17 +95,23 @@ const files = element('p', 'quiet')
 
 function memberLine({ member, why }) {
   const { ok, reasons } = member.safeToStop
-  const safety = ok ? 'yes' : 'not now'
-  const answer = isResponsive(member) ? safety : 'does not answer'
   const holds = holdsText([member]) + refillText(member)
-  const summary = why === undefined ? holds : `${holds}. ${why}`
+  const remark = member.isStraggler ? STRAGGLER_TEXT : why
+  const summary = remark === undefined ? holds : `${holds}. ${remark}`
   return {
     id: member.id,
     name: member.isSelf ? `${member.name} (this one)` : member.name,
-    verdict: member.status === 'leaving' ? 'is leaving' : answer,
+    verdict: verdictOf(member),
     details: ok ? summary : reasons.join(' '),
     files: filesText(member)
   }
+}
+
+function verdictOf(member) {
+  if (member.status === 'leaving') return 'is leaving'
+  if (member.isStraggler) return 'is a straggler'
+  if (!isPrompt(member)) return 'does not answer'
+  return member.safeToStop.ok ? 'yes' : 'not now'
 }
 
 /** Any one of these members is safe to stop. That does not mean that all of them can stop at once. */

@@ -219,9 +219,10 @@ function anchorOf(cos) {
   return cos < -0.25 ? 'end' : 'middle'
 }
 
-function stateOf({ status, isSilent }, joinedAt, departedAt) {
+function stateOf({ status, isSilent, isStraggler }, joinedAt, departedAt) {
   if (departedAt !== undefined) return 'departed'
   if (status !== 'alive') return status
+  if (isStraggler) return 'straggler'
   if (isSilent) return 'suspect'
   return performance.now() - joinedAt < NEW_MS ? 'new' : ''
 }
@@ -231,6 +232,7 @@ function noteOf({ share, arriving, refilling, isSelf, weight }, state, letters) 
   const notes = [
     [state === 'departed', 'has departed', 'departed'],
     [state === 'suspect', 'does not answer', 'silent'],
+    [state === 'straggler', 'is a straggler', 'straggler'],
     [state === 'leaving', 'is leaving', 'leaving'],
     [arriving > 0, 'gets more keys', 'filling'],
     [refilling > 0, 'is warming up', 'warming'],
