@@ -1,6 +1,7 @@
 /** Turns numbers, keys, values and rows into text. Nothing here depends on the terminal or on the time. */
-import type { Key } from '../../index.ts'
-import type { Line } from './call.ts'
+import type { Key, Member } from '../../index.ts'
+import { stragglerSentences } from '../shared/stragglers.ts'
+import { type Line, textLines } from './call.ts'
 
 /** A column of a table. */
 export interface Column<Row> {
@@ -29,6 +30,12 @@ export function table<Row>(
     { text: lineAt(0), style: 'bold' },
     ...rows.map((row, i) => ({ text: lineAt(i + 1), style: needsAttention(row) ? ('yellow' as const) : undefined }))
   ]
+}
+
+/** A paragraph for each straggler, to stand below a table of these members. */
+export function stragglerNotes(members: readonly Pick<Member, 'name' | 'straggler'>[]): Line[] {
+  const stragglers = members.filter(({ straggler }) => straggler)
+  return textLines(stragglers.flatMap(({ name }) => ['', ...stragglerSentences(name)]))
 }
 
 /** Formats a share from 0 to 1. It never rounds up to 100 %, because a hit ratio of 99.9 % still has misses. */

@@ -3,7 +3,7 @@ import type { HotKey, Member, MemberStats } from '../../index.ts'
 import { short, sizeText, timeText } from '../shared/amounts.ts'
 import { type Call, type Line, textLines } from './call.ts'
 import { withMesh } from './connect.ts'
-import { type Column, keyText, table } from './format.ts'
+import { type Column, keyText, stragglerNotes, table } from './format.ts'
 import { othersIn, reportsOf } from './reports.ts'
 
 const HOT_LINES_MAX = 20
@@ -15,7 +15,7 @@ type Reports = ReadonlyMap<string, MemberStats>
 
 const MEMBER_COLUMNS: readonly Column<Member>[] = [
   { title: 'MEMBER', text: ({ name }) => name },
-  { title: 'STATUS', text: ({ status }) => status },
+  { title: 'STATUS', text: ({ status, straggler }) => (straggler ? `${status}, straggler` : status) },
   { title: 'WEIGHT', isNumber: true, text: ({ weight }) => String(weight) },
   { title: 'ZONE', text: ({ zone }) => zone ?? '–' },
   { title: 'ADDRESS', text: ({ addresses }) => addresses.join(', ') || 'none, only dials' }
@@ -56,19 +56,19 @@ const HOT_COLUMNS: readonly Column<Hot>[] = [
 ]
 
 export function memberTable(others: readonly Member[], reports: Reports = new Map()): Line[] {
-  const needsAttention = ({ status, relay }: Member): boolean => status !== 'alive' || relay !== undefined
-  return table(
-    [...MEMBER_COLUMNS, ...hostColumn(others), ...linkColumn(others), ...regionColumn(others, reports)],
-    others,
-    needsAttention
-  )
+  const needsAttention = ({ status, straggler, relay }: Member): boolean =>
+    status !== 'alive' || straggler || relay !== undefined
+  const columns = [...MEMBER_COLUMNS, ...hostColumn(others), ...linkColumn(others), ...regionColumn(others, reports)]
+  return [...table(columns, others, needsAttention), ...stragglerNotes(others)]
 }
 
 export function members(call: Call): Promise<void> {
   return withMesh(call, async mesh => {
+    // This process has only just joined, and hears of stragglers while it waits for the reports.
+    const reports = await reportsOf(mesh, call)
     const others = othersIn(mesh)
     const json = others.map(({ self, ...member }) => member)
-    call.show({ lines: memberTable(others, await reportsOf(mesh, call)), json })
+    call.show({ lines: memberTable(others, reports), json })
   })
 }
 

@@ -27,6 +27,7 @@ export interface MemberRow extends Rates {
   readonly id: string
   readonly name: string
   readonly state: string
+  readonly straggler: boolean
   /** The share of the keys whose primary is this member. */
   readonly keyShare: number
   readonly memoryBytes: number
@@ -112,13 +113,19 @@ function memberFacts(member: Member, report: MemberStats | undefined): Omit<Memb
   return {
     id: member.id,
     name: member.name,
-    state: member.status === 'alive' ? (report?.state ?? 'silent') : member.status,
+    state: stateOf(member, report),
+    straggler: member.straggler,
     keyShare: primaryPartitions / PARTITIONS,
     memoryBytes,
     memoryLimitBytes,
     diskBytes,
     safeToStop: report?.health.safeToStop
   }
+}
+
+function stateOf({ status, straggler }: Member, report: MemberStats | undefined): string {
+  if (status !== 'alive') return status
+  return straggler ? 'straggler' : (report?.state ?? 'silent')
 }
 
 function sizeOf(stats: readonly CacheStats[]): Pick<CacheRow, 'records' | 'bytes'> {

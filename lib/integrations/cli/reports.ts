@@ -1,5 +1,6 @@
 /** The other members of the mesh: who they are, their metrics, and their caches. */
 import type { Cache, Key, Member, MemberStats, Mesh } from '../../index.ts'
+import { reportTimeoutMs } from '../shared/stragglers.ts'
 import { type Call, Refused } from './call.ts'
 
 /** A member that does not report within this time counts as silent. */
@@ -12,7 +13,9 @@ export function othersIn({ members }: Mesh): readonly Member[] {
 
 /** The metrics of the other members, by id. Members that do not answer in time are missing. */
 export async function reportsOf(mesh: Mesh, { timeoutMs }: Call): Promise<ReadonlyMap<string, MemberStats>> {
-  const reports = await mesh.allMemberStats({ timeout: Math.min(timeoutMs, REPORT_MS_MAX) })
+  const reports = await mesh.allMemberStats({
+    timeout: Math.min(timeoutMs, reportTimeoutMs(mesh.members, REPORT_MS_MAX))
+  })
   return new Map(reports.filter(({ member }) => member !== mesh.id).map(report => [report.member, report]))
 }
 

@@ -1,9 +1,9 @@
 /** `top`: a live table of members and caches. */
-import type { Health, Mesh } from '../../index.ts'
+import type { Mesh } from '../../index.ts'
 import { short, sizeText } from '../shared/amounts.ts'
 import { type Answer, type Call, textLines } from './call.ts'
 import { withMesh } from './connect.ts'
-import { type Column, percentText, table } from './format.ts'
+import { type Column, percentText, stragglerNotes, table } from './format.ts'
 import { interruption, pause } from './interrupt.ts'
 import { type CacheRow, type MemberRow, type Overview, overviewOf, type Rates, type Snapshot } from './overview.ts'
 import { othersIn, reportsOf } from './reports.ts'
@@ -25,7 +25,7 @@ const MEMBER_COLUMNS: readonly Column<MemberRow>[] = [
   ...RATE_COLUMNS,
   { title: 'MEMORY', isNumber: true, text: ({ memoryBytes }) => sizeText(memoryBytes) },
   { title: 'DISK', isNumber: true, text: ({ diskBytes }) => sizeText(diskBytes) },
-  { title: 'SAFE TO STOP', text: ({ safeToStop }) => safeText(safeToStop) }
+  { title: 'SAFE TO STOP', text: safeText }
 ]
 
 const CACHE_COLUMNS: readonly Column<CacheRow>[] = [
@@ -60,14 +60,15 @@ export function answerOf(meshName: string, { members, caches }: Overview): Answe
   const columns = MEMBER_COLUMNS.filter(({ title }) => hasFiles || title !== 'DISK')
   const lines = [
     ...textLines([`The mesh '${meshName}' has ${size}.`, '']),
-    ...table(columns, members, ({ safeToStop }) => safeToStop?.ok !== true),
+    ...table(columns, members, ({ straggler, safeToStop }) => straggler || safeToStop?.ok !== true),
+    ...stragglerNotes(members),
     ...textLines(['']),
     ...table(CACHE_COLUMNS, caches)
   ]
   return { lines, json: { members, caches }, isUpdate: true }
 }
 
-function safeText(verdict: Health['safeToStop'] | undefined): string {
-  if (verdict === undefined) return 'unknown, because it does not answer'
-  return verdict.ok ? 'yes' : `no: ${verdict.reasons.join(' ')}`
+function safeText({ safeToStop, straggler }: MemberRow): string {
+  if (safeToStop === undefined) return `unknown, because it ${straggler ? 'answers late' : 'does not answer'}`
+  return safeToStop.ok ? 'yes' : `no: ${safeToStop.reasons.join(' ')}`
 }

@@ -29,3 +29,10 @@ it('the table of members tells how far other regions lag behind', () => {
     'web[3]  alive        1  –     none, only dials'
   ])
 })
+
+it('the table of members marks a straggler, and says what the mesh does about it', () => {
+  const [, prompt, straggler, ...notes] = memberTable([memberOf(2), memberOf(3, { straggler: true })])
+  expect(prompt?.style).toBeUndefined()
+  expect(straggler).toMatchObject({ text: expect.stringMatching(/^web\[3\] +alive, straggler /), style: 'yellow' })
+  expect(notes.map(({ text }) => text).join(' ')).toMatch(/web\[3\] is a straggler: .* read from their backups/)
+})

@@ -32,3 +32,15 @@ it('the table has a column for the files if a member has some', () => {
   expect(titles(0)).not.toContain('DISK')
   expect(titles(2_048)).toMatch(/MEMORY +DISK/)
 })
+
+it.each([
+  { when: 'with its report', reports: new Map([['id2', reportOf(2)]]), safeToStop: 'yes' },
+  { when: 'without its report', reports: new Map(), safeToStop: 'unknown, because it answers late' }
+])('names a straggler $when, and says what the mesh does about it', ({ reports, safeToStop }) => {
+  const members = [memberOf(2, { straggler: true }), memberOf(3)]
+  const { lines, json } = answerOf('shop', overviewOf([{ atMs: 0, members, reports }]))
+  expect(json).toMatchObject({ members: [{ state: 'straggler', straggler: true }, { straggler: false }] })
+  const row = lines.find(({ text }) => /^web\[2\] +straggler /.test(text))
+  expect(row).toEqual({ text: expect.stringContaining(safeToStop), style: 'yellow' })
+  expect(lines.map(({ text }) => text).join(' ')).toMatch(/web\[2\] is a straggler: .* read from their backups/)
+})
