@@ -64,7 +64,7 @@ export function memberTable(others: readonly Member[], reports: Reports = new Ma
 
 export function members(call: Call): Promise<void> {
   return withMesh(call, async mesh => {
-    // This process has only just joined, and hears of stragglers while it waits for the reports.
+    // This process has only just joined, and learns of stragglers while it waits for the reports.
     const reports = await reportsOf(mesh, call)
     const others = othersIn(mesh)
     const json = others.map(({ self, ...member }) => member)

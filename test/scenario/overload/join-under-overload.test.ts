@@ -1,6 +1,8 @@
 /** A new process takes requests at once if the others were overloaded before it came (near-cache.md N7). */
 import { expect, it } from 'vitest'
+import { MembershipProtocol } from '../../../lib/cluster/membership/protocol.ts'
 import type { Cluster } from '../../../lib/testing.ts'
+import { plant } from '../../support/plant.ts'
 import { mesh, products, times, watch, withProducts } from '../../support/scenario.ts'
 
 const VALUE = new Uint8Array(20_000)
@@ -51,4 +53,14 @@ it('nor does one that has ended before the join', async () => {
   }
   t.restart(NEWCOMER)
   expect(await isReadySoon(t)).toBe(false)
+})
+
+it('with warm, ready does not wait until overloaded members agree on the view either', async () => {
+  const t = await meshBeforeJoin(1483, [1, 1, 1])
+  for (const index of [1, 2, 3]) t.slow(index, '100ms')
+  await t.run('3s')
+  t.restart(NEWCOMER)
+  plant(MembershipProtocol.prototype, 'isAgreed', () => false)
+  await t.until(mesh(t, NEWCOMER).ready({ members: 2, warm: 0.9, timeout: '12s' }))
+  await expect(t.until(mesh(t, NEWCOMER).ready({ members: 2, timeout: '1s' }))).rejects.toThrow('do not agree yet')
 })
