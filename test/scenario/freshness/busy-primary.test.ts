@@ -5,7 +5,7 @@
 import { describe, expect, it, vi } from 'vitest'
 import type { Cache, LoadingCache } from '../../../lib/api/cache.ts'
 import { keysHeldBy } from '../../support/copied.ts'
-import { errorOf, mesh, primaryOfKey, products, watch, withProducts } from '../../support/scenario.ts'
+import { errorOf, formed, mesh, primaryOfKey, products, watch, withProducts } from '../../support/scenario.ts'
 import { assumeWorkingLoaders } from '../../support/working-loaders.ts'
 
 const PRIMARY = 0
@@ -97,6 +97,20 @@ describe('the result of a local load', () => {
     await t.run('700ms')
     block()
     expect(await t.until(cacheOf(READER).get(key))).toBe('new')
+  })
+
+  it('is not reused beside the only data member, which needs no message to complete a write', async () => {
+    let row = 'old'
+    const t = await formed(2, { seed: 14_401, options: index => ({ weight: index === PRIMARY ? 1 : 0 }) })
+    for (const member of t.meshes) member.cache('products', { ttl: '1h', load: () => row })
+    const [writer, reader] = [products(t, PRIMARY), products(t, 1)]
+    await t.run('6s')
+    t.pause(PRIMARY)
+    await t.until(reader.get('lamp'))
+    row = 'new'
+    // The primary runs the code of its application, which keeps it from reading its sockets.
+    await t.until(writer.delete('lamp'))
+    expect(await t.until(reader.get('lamp'))).toBe('new')
   })
 })
 
