@@ -15,6 +15,7 @@ import { PARTITIONS } from '../../cluster/placement/hash.ts'
 import { ACKS_ALL } from '../../cluster/rpc/fields.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import type { Replicator } from '../../replication/replicator.ts'
+import { BACKUPS_WAIT_MS } from '../../replication/write-acks.ts'
 import { bytesOfTombstones, type RangeTombstone, RangeTombstones } from '../../store/range-tombstones.ts'
 import type { StoredRecord } from '../../store/record.ts'
 import type { Store } from '../../store/store.ts'
@@ -166,7 +167,7 @@ class StoreScan {
   #awaitBackups({ partition, namespace, key, backups }: StoredRecord): void {
     const { replicator, store } = this.#deps
     const write = { namespace, key, backups, backupAcks: ACKS_ALL, position: store.lastPosition(partition) }
-    const acked = new Promise(resolve => replicator.awaitAcks(partition, write, SYNCING_MS_MAX, resolve, () => {}))
+    const acked = new Promise(resolve => replicator.awaitAcks(partition, write, BACKUPS_WAIT_MS, resolve, () => {}))
     this.#replicated = this.#replicated.then(() => acked)
   }
 }

@@ -4,6 +4,8 @@
  */
 import { describe, expect, it, vi } from 'vitest'
 import type { Cache, LoadingCache } from '../../../lib/api/cache.ts'
+import { encodeKey } from '../../../lib/base/codec/keys.ts'
+import { namespaceOf } from '../../../lib/cluster/topology/cache-definition.ts'
 import { keysHeldBy } from '../../support/copied.ts'
 import { errorOf, formed, mesh, primaryOfKey, products, watch, withProducts } from '../../support/scenario.ts'
 import { assumeWorkingLoaders } from '../../support/working-loaders.ts'
@@ -77,6 +79,18 @@ describe('a primary that blocks right after a change', () => {
     block()
     expect(await t.until(cacheOf(READER).getEntry(key))).toMatchObject({ value: 'old', from: 'backup' })
   })
+})
+
+it('a soft clear waits for an overloaded backup, which confirms the clear before it has the changes', async () => {
+  const { t, key, cacheOf } = await withOldValue(14_402)
+  const [, other] = keysHeldBy(t, 2, PRIMARY, BACKUP) as [string, string]
+  const stampAt = (index: number) =>
+    t.partsOf(index).store.stampOf(namespaceOf('products', 1), encodeKey(key, 'products'))
+  t.slow(BACKUP, '1s')
+  const cleared = watch(t, cacheOf(READER).clear({ prefix: key, soft: true }))
+  // With one batch always in flight, each change takes two turns to reach the backup.
+  for (; cleared.state === 'pending'; await t.run('100ms')) void cacheOf(PRIMARY).set(other, 'busy', { backupAcks: 0 })
+  expect([cleared.state, stampAt(BACKUP)]).toEqual(['fulfilled', stampAt(PRIMARY)])
 })
 
 describe('the result of a local load', () => {
