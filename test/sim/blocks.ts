@@ -22,6 +22,7 @@ export class Blocks {
   readonly #calls: LeaseCalls
   readonly #lengthMs: { readonly min: number; readonly max: number }
   readonly #spans: { readonly beganMs: number; readonly endsMs: number }[] = []
+  #isOver = false
 
   constructor(t: Cluster, calls: LeaseCalls, { areLong }: { readonly areLong: boolean }) {
     this.#t = t
@@ -43,6 +44,11 @@ export class Blocks {
     if (this.#random.float() < AFTER_CHANGE_SHARE) void this.#block(primary)
   }
 
+  /** No further block begins. */
+  end(): void {
+    this.#isOver = true
+  }
+
   /** For how long members have blocked since then. */
   blockedMsSince(sinceMs: number): number {
     const overlapsMs = this.#spans.map(
@@ -59,7 +65,7 @@ export class Blocks {
   /** The member reads as soon as it continues, before it has seen any message or timer. */
   async #block(member: number): Promise<void> {
     const t = this.#t
-    if (this.#calls.blocked !== undefined || member === -1) return
+    if (this.#isOver || this.#calls.blocked !== undefined || member === -1) return
     const { min, max } = this.#lengthMs
     const blockMs = min + this.#random.float() * (max - min)
     this.#spans.push({ beganMs: t.now, endsMs: t.now + blockMs })
