@@ -48,7 +48,9 @@ interface Row {
   readonly mayRead?: (wrong: WrongRead, fault: Period) => boolean
   /** The calls that may fail. Default: none. */
   readonly mayFail?: (call: Call, fault: Period) => boolean
-  /** The longest that any call may take, in virtual time. */
+  /** The calls that may take longer than `waitMsMax`, up to their deadline. Default: none. */
+  readonly mayBeSlow?: (call: Call, fault: Period, all: readonly Call[]) => boolean
+  /** The longest that any other call may take, in virtual time. */
   readonly waitMsMax: number
 }
 
@@ -60,11 +62,16 @@ const RECONNECT_MS = 5_000
 const DEADLINE_MS = 5_100
 /** A `get` with a loader waits about 150 ms for the mesh. */
 const LOAD_MS_MAX = 200
+const OVERLOADED = 'member-0'
+const OVERLOADED_TURN_MS = 1_000
+/** With such turns, the others know of a straggler within this time. */
+const RECOGNITION_MS = 3_000
 
 const ROWS: readonly Row[] = [
   { fault: 'Rolling deploy', inject: deploy, moreSeeds: [43_000_001], waitMsMax: 100 },
   { fault: 'A process crashes', inject: crash, isQuick: true, mayRemain: wasNotReplicated, waitMsMax: 1_000 },
   { fault: 'A process has a broken loader', inject: releaseBrokenLoader, waitMsMax: 100 },
+  { fault: 'A process is overloaded', inject: overload, mayBeSlow: needsOverloaded, waitMsMax: 100 },
   {
     fault: 'A machine is lost',
     inject: loseMachine,
@@ -164,7 +171,7 @@ describe('one fault at a time', () => {
 })
 
 async function check(row: Row, seed: number): Promise<void> {
-  const { members = 3, options = {}, mayRemain, mayRead, mayFail } = row
+  const { members = 3, options = {}, mayRemain, mayRead, mayFail, mayBeSlow } = row
   const t = await formed(members, { seed, newIds: true, options, start: declareCaches })
   // A member is more patient with the others in its first 5 s.
   await t.run('5s')
@@ -191,7 +198,10 @@ async function check(row: Row, seed: number): Promise<void> {
   }
   const wrongReads = app.wrongReads.filter(wrong => !mayRead?.(wrong, fault))
   expect(wrongReads.map(wrong => `${describeCall(wrong.read)} saw ${describeDamage(wrong)}`)).toEqual([])
-  const limitOf = ({ operation }: Call): number => (operation === 'load' ? LOAD_MS_MAX : row.waitMsMax)
+  const limitOf = (call: Call): number => {
+    if (mayBeSlow?.(call, fault, app.calls)) return DEADLINE_MS
+    return call.operation === 'load' ? LOAD_MS_MAX : row.waitMsMax
+  }
   const isLate = (call: Call): boolean => (call.endMs ?? t.now) - call.startMs > limitOf(call)
   expect(app.calls.filter(call => isLate(call) || (call.error && !mayFail?.(call, fault))).map(describeCall)).toEqual(
     []
@@ -246,6 +256,16 @@ async function loseMachine(t: Cluster, app: Workload): Promise<void> {
   await t.run('6s')
 }
 
+/** The process still gets its share of the requests. */
+async function overload(t: Cluster, app: Workload): Promise<void> {
+  t.slow(0, OVERLOADED_TURN_MS)
+  await t.run(RECOGNITION_MS)
+  // It is a straggler now, so these reads are held to the limits of the row.
+  app.readClosely()
+  await t.run('17s')
+  t.slow(0, 0)
+}
+
 async function hang(t: Cluster, app: Workload): Promise<void> {
   app.takeOut(0)
   t.pause(0)
@@ -275,6 +295,29 @@ async function killAndRestartAll(t: Cluster, app: Workload): Promise<void> {
 function wasNotReplicated({ cache, kind, changes }: Damage, fault: Period): boolean {
   if (cache !== 'counts' || kind !== 'lost') return false
   return changes.some(({ startMs }) => Math.abs(startMs - fault.startMs) <= REPLICATION_MS)
+}
+
+/** A backup can vouch for a value, but only the primary can tell that there is none. */
+function needsOverloaded(call: Call, fault: Period, all: readonly Call[]): boolean {
+  const { operation, by, replicas = [], isHit, startMs } = call
+  if (!beganIn(call, { ...fault, startMs: fault.startMs - REPLICATION_MS })) return false
+  if (by === 0 || operation === 'invalidateTag') return true
+  const isRecognized = startMs >= fault.startMs + RECOGNITION_MS
+  if (operation === 'load') return !isRecognized
+  if (operation !== 'get') return replicas.includes(OVERLOADED)
+  return replicas[0] === OVERLOADED && (!isRecognized || !isHit || isAheadOfBackup(call, all))
+}
+
+/**
+ * A backup does not answer a process that has seen a later change of the partition (requests.md Q6). An `add` or a
+ * `touch` does not wait for the backup, which may get it only in the next turn of the primary.
+ */
+function isAheadOfBackup(read: Call, all: readonly Call[]): boolean {
+  const lastTurn = { startMs: read.startMs - OVERLOADED_TURN_MS, endMs: read.startMs }
+  return all
+    .filter(({ operation }) => operation === 'add' || operation === 'touch')
+    .filter(({ by, partition }) => by === read.by && partition === read.partition)
+    .some(({ endMs }) => endMs !== undefined && lastTurn.startMs <= endMs && endMs <= lastTurn.endMs)
 }
 
 function wasAddedBeforeRefusal({ cache, kind, changes }: Damage, fault: Period): boolean {

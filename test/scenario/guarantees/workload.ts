@@ -5,6 +5,7 @@
  */
 import type { Cache } from '../../../lib/api/cache.ts'
 import type { Mesh } from '../../../lib/api/mesh.ts'
+import { encodeKey } from '../../../lib/base/codec/keys.ts'
 import { isMeshError, type MeshError } from '../../../lib/base/errors.ts'
 import type { Random } from '../../../lib/base/ports/runtime.ts'
 import { counterNamespaceOf, namespaceOf } from '../../../lib/cluster/topology/cache-definition.ts'
@@ -46,6 +47,12 @@ export interface Call {
   /** The index of the calling member. */
   readonly by: number
   readonly startMs: number
+  /** The partition of its key. Undefined for a `load` and a tag. */
+  readonly partition?: number
+  /** The primary and the backup of that partition when the call began. */
+  readonly replicas?: readonly string[]
+  /** A `get` has found a value that was confirmed before it began. */
+  isHit?: boolean
   /** Undefined while the call is pending, and forever if its process has died. */
   endMs?: number
   error?: MeshError
@@ -57,6 +64,7 @@ export interface Change extends Call {
 }
 
 interface History {
+  readonly namespace: string
   readonly key: string
   readonly changes: Change[]
 }
@@ -208,8 +216,9 @@ export class Workload {
 
   async #readSession(by: number): Promise<void> {
     const history = this.#pick(this.#histories.sessions)
-    const call = this.#call('get', by)
+    const call = this.#call('get', by, history)
     const found = await this.#track(call, this.#cache(by, 'sessions').get(history.key))
+    call.isHit = found !== undefined && isConfirmed(history, found, call.startMs)
     const damage = call.error ? undefined : damageOfValue('sessions', history, found, call.startMs)
     if (damage) this.wrongReads.push({ ...damage, read: call })
   }
@@ -220,7 +229,7 @@ export class Workload {
     const dice = this.#random.integer(4)
     if (dice === 0) void this.#set(by, 'sessions', history)
     else if (dice === 1) void this.#change('delete', by, history, undefined, sessions.delete(history.key))
-    else void this.#track(this.#call('touch', by), sessions.touch(history.key, '1d', { backupAcks: 0 }))
+    else void this.#track(this.#call('touch', by, history), sessions.touch(history.key, '1d', { backupAcks: 0 }))
   }
 
   #changePage(by: number): void {
@@ -242,13 +251,18 @@ export class Workload {
   }
 
   #change(operation: Operation, by: number, history: History, value: Change['value'], result: Promise<unknown>) {
-    const change = { ...this.#call(operation, by), value }
+    const change = { ...this.#call(operation, by, history), value }
     history.changes.push(change)
     return this.#track(change, result)
   }
 
-  #call(operation: Operation, by: number): Call {
-    return { operation, by, startMs: this.#t.now }
+  #call(operation: Operation, by: number, history?: History): Call {
+    const call = { operation, by, startMs: this.#t.now }
+    if (history === undefined || operation === 'invalidateTag') return call
+    const { namespace, key } = history
+    const { topology } = this.#t.partsOf(by)
+    const partition = topology.partitionOf(namespace, encodeKey(key, namespace))
+    return { ...call, partition, replicas: topology.replicasOf(partition, 1) }
   }
 
   async #track<T>(call: Call, result: Promise<T>): Promise<T | undefined> {
@@ -297,13 +311,18 @@ function cacheNames(): CacheName[] {
 }
 
 function historiesOf(namespace: string): History[] {
-  return keysOfFirstPartitions('sim', namespace, KEYS_PER_CACHE, BUSY_PARTITIONS).map(key => ({ key, changes: [] }))
+  const keys = keysOfFirstPartitions('sim', namespace, KEYS_PER_CACHE, BUSY_PARTITIONS)
+  return keys.map(key => ({ namespace, key, changes: [] }))
 }
 
 /** Follows "When a call fails" of the guarantees. A write without enough backups was made, but a fault can undo it. */
 function outcomeOf({ endMs, error }: Call): 'made' | 'unknown' | 'refused' {
   if (endMs === undefined || error?.outcome === 'unknown' || error?.code === 'ERR_MESH_BACKUPS') return 'unknown'
   return error === undefined || error.code === 'ERR_MESH_PARTIAL' ? 'made' : 'refused'
+}
+
+function isConfirmed({ changes }: History, value: number, byMs: number): boolean {
+  return changes.some(change => change.value === value && change.endMs !== undefined && change.endMs < byMs)
 }
 
 /** A read that began at `readMs` must find the last change that was made before, or any later one. */
