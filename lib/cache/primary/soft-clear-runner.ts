@@ -8,7 +8,8 @@
  * The soft clears of a cache share one circular walk. A clear joins at the current partition, and completes one lap
  * later. Each cache has its own walk, because a lap that changes many values takes long.
  *
- * A clear ends when the backups have its changes, because they answer for a primary that is busy.
+ * A clear ends when the backups have its changes, because they answer for a primary that is busy. They must also have
+ * the writes in flight: if one has just deleted a value, the walk does not find its tag, but a backup still has it.
  */
 
 import { PARTITIONS } from '../../cluster/placement/hash.ts'
@@ -30,13 +31,15 @@ const RECORDS_PER_CHANGE = 16
 const SLICE_PAUSE_MS = 1
 
 export interface SoftClearRunnerDeps extends Pick<Context, 'clock' | 'stats' | 'topology'> {
-  readonly replicator: Pick<Replicator, 'isSyncing' | 'whenReady' | 'awaitAcks'>
+  readonly replicator: Pick<Replicator, 'isSyncing' | 'whenReady' | 'awaitAcks' | 'widestPendingWrite'>
   readonly store: Pick<Store, 'namesIn' | 'countOf' | 'record' | 'lastPosition'>
   readonly soften: (record: StoredRecord | undefined) => void
 }
 
 /** `isComplete` is false if a partition was skipped, because it was still syncing or this member had stalled. */
 type OnEnd = (isComplete: boolean) => void
+
+type Replicated = Pick<StoredRecord, 'namespace' | 'key' | 'backups'>
 
 interface RunningClear {
   readonly bytes: number
@@ -149,22 +152,22 @@ class StoreScan {
 
   /** Returns the work done, counted in records read. */
   #softenIn(partition: number): number {
-    const { store, soften } = this.#deps
+    const { replicator, store, soften } = this.#deps
     const count = store.countOf(partition, 0)
     if (count === 0) return 0
     const selected = store.namesIn(partition, 0, record => this.#ranges.tombstoneOver(record, this.#step) !== undefined)
-    let widest: StoredRecord | undefined
+    let widest: Replicated | undefined = replicator.widestPendingWrite(partition)
     for (const { namespace, key } of selected) {
       const record = store.record(namespace, key)
       if (record !== undefined && record.backups > (widest?.backups ?? 0)) widest = record
       soften(record)
     }
-    if (widest !== undefined) this.#awaitBackups(widest)
+    if (widest !== undefined) this.#awaitBackups(partition, widest)
     return count + selected.length * RECORDS_PER_CHANGE
   }
 
   /** A timeout counts as done too: a backup that stays silent will not confirm the clear itself either. */
-  #awaitBackups({ partition, namespace, key, backups }: StoredRecord): void {
+  #awaitBackups(partition: number, { namespace, key, backups }: Replicated): void {
     const { replicator, store } = this.#deps
     const write = { namespace, key, backups, backupAcks: ACKS_ALL, position: store.lastPosition(partition) }
     const acked = new Promise(resolve => replicator.awaitAcks(partition, write, BACKUPS_WAIT_MS, resolve, () => {}))

@@ -93,6 +93,16 @@ it('a soft clear waits for an overloaded backup, which confirms the clear before
   expect([cleared.state, stampAt(BACKUP)]).toEqual(['fulfilled', stampAt(PRIMARY)])
 })
 
+it('a soft invalidateTag waits for the backups of a delete in flight, whose value it no longer finds', async () => {
+  const { t, key, cacheOf } = await withOldValue(14_403)
+  await t.until(cacheOf(PRIMARY).set(key, 'old', { tags: ['sale'] }))
+  t.network.slowDown(mesh(t, PRIMARY).id, mesh(t, BACKUP).id, 100)
+  void cacheOf(PRIMARY).delete(key)
+  await t.until(cacheOf(READER).invalidateTag('sale', { soft: true }))
+  const atBackup = t.partsOf(BACKUP).store.record(namespaceOf('products', 1), encodeKey(key, 'products'))
+  expect(atBackup?.kind).toBe('tombstone')
+})
+
 describe('the result of a local load', () => {
   it('is reused during the same block', async () => {
     const { t, key, origin, block, cacheOf } = await startMesh(12_904)
