@@ -123,6 +123,15 @@ describe('the result of a local load', () => {
     expect(await t.until(cacheOf(READER).get(key))).toBe('new')
   })
 
+  it('is not reused by a member that leaves, which closes its links and then notices no write', async () => {
+    const { t, key, origin, cacheOf } = await startMesh(14_404)
+    t.pause(PRIMARY)
+    await t.until(cacheOf(READER).get(key))
+    void mesh(t, READER).leave()
+    origin.row = 'new'
+    expect(await t.until(cacheOf(READER).get(key))).toBe('new')
+  })
+
   it('is not reused beside the only data member, which needs no message to complete a write', async () => {
     let row = 'old'
     const t = await formed(2, { seed: 14_401, options: index => ({ weight: index === PRIMARY ? 1 : 0 }) })
