@@ -92,6 +92,11 @@ export class LeaseCalls {
   readonly callers = new Set<number>()
   /** The member whose event loop is blocked. */
   blocked: number | undefined
+  /**
+   * Keys move under overload. The next primary may then get the retry of a `set` without knowing its id, because the
+   * value was cleared or the previous primary is late. That is a known limitation.
+   */
+  mayRepeatSets = false
   /** The open calls of each process. */
   readonly open = new Map<Mesh, number>()
   count = 0
@@ -279,7 +284,9 @@ export class LeaseCalls {
 
   async #set(target: Target): Promise<Row> {
     const row = this.#newRow()
+    const resolved = this.mayRepeatSets ? this.fresh.repeatableWriteBegan(row.id) : undefined
     await this.#cacheOf(target).set(target.key, row)
+    resolved?.()
     return row
   }
 
