@@ -103,6 +103,20 @@ it('a soft invalidateTag waits for the backups of a delete in flight, whose valu
   expect(atBackup?.kind).toBe('tombstone')
 })
 
+it('a clear waits for the backup of a value that was updated between its rounds, and then deleted', async () => {
+  const { t, key, cacheOf } = await withOldValue(14_405)
+  const idOf = (index: number): string => mesh(t, index).id
+  t.network.slowDown(idOf(READER), idOf(PRIMARY), 50)
+  const cleared = cacheOf(READER).clear()
+  await t.run('70ms')
+  await t.until(cacheOf(PRIMARY).update(key, value => `${value} and more`))
+  t.network.slowDown(idOf(PRIMARY), idOf(BACKUP), 140)
+  void cacheOf(PRIMARY).delete(key)
+  await t.until(cleared)
+  const atBackup = t.partsOf(BACKUP).store.record(namespaceOf('products', 1), encodeKey(key, 'products'))
+  expect(atBackup?.kind).toBe('tombstone')
+})
+
 describe('the result of a local load', () => {
   it('is reused during the same block', async () => {
     const { t, key, origin, block, cacheOf } = await startMesh(12_904)
