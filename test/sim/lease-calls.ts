@@ -93,10 +93,10 @@ export class LeaseCalls {
   /** The member whose event loop is blocked. */
   blocked: number | undefined
   /**
-   * Keys move under overload. The next primary may then get the retry of a `set` without knowing its id, because the
+   * Keys move under overload. The next primary may then get the retry of a write without knowing its id, because the
    * value was cleared or the previous primary is late. That is a known limitation.
    */
-  mayRepeatSets = false
+  mayRepeatWrites = false
   /** The open calls of each process. */
   readonly open = new Map<Mesh, number>()
   count = 0
@@ -284,7 +284,7 @@ export class LeaseCalls {
 
   async #set(target: Target): Promise<Row> {
     const row = this.#newRow()
-    const resolved = this.mayRepeatSets ? this.fresh.repeatableWriteBegan(row.id) : undefined
+    const resolved = this.mayRepeatWrites ? this.fresh.repeatableWriteBegan(row.id) : undefined
     await this.#cacheOf(target).set(target.key, row)
     resolved?.()
     return row
@@ -292,11 +292,14 @@ export class LeaseCalls {
 
   /** Each attempt has a value of its own, because it may have another base. */
   async #update(target: Target): Promise<Row> {
+    const attempts: (() => void)[] = []
     const updated = await this.#cacheOf(target).update(target.key, base => {
       const row = this.#newRow()
+      if (this.mayRepeatWrites) attempts.push(this.fresh.repeatableWriteBegan(row.id))
       if (base !== undefined) this.fresh.derived(row.id, base.id)
       return row
     })
+    for (const resolved of attempts) resolved()
     return updated as Row
   }
 
