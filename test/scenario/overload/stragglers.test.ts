@@ -253,8 +253,10 @@ describe('the near copies of a straggler', () => {
     outboxOf(t, 3).post(mesh(t, 1).id, 0, { type: 'confirmsFor', holder: mesh(t, 0).id })
     t.slow(0, '300ms')
     await t.run('5s')
-    await t.until(products(t, 0).get(key))
+    // A slow reader hedges its reads, and only a reply of the primary leaves a near copy.
+    const sources: unknown[] = []
+    while (sources.length < 10) sources.push((await t.until(products(t, 0).getEntry(key)))?.from)
     expect(stragglersSeenBy(t, 1)).toEqual([0])
-    expect(await t.until(products(t, 0).getEntry(key))).toMatchObject({ from: 'near' })
+    expect(sources[sources.indexOf('primary') + 1]).toBe('near')
   })
 })
