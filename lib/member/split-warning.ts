@@ -111,7 +111,7 @@ export class SplitWarning {
     this.#loss = undefined
     const missing = [...lost.values()].filter(({ id }) => !isPresentIn(view, id))
     const haveEnded = missing.every(({ id }) => peers.hasExited(id))
-    const isOrdinary = haveEnded && missing.length < 2
+    const isOrdinary = missing.length < 2 && missing.every(({ id }) => peers.isRefusing(id))
     const remaining = withKeys(view.present()).length
     const isLarge = (members - remaining) * 2 >= members
     if (!this.#isServing || isOrdinary || !isLarge) return

@@ -55,7 +55,6 @@ export class Reconnector {
     peerState.isLinked = true
     peerState.relay = relay
     peerState.nextDialAtMs = nowMs + DIRECT_EVERY_MS
-    peerState.hasExited = false
     peerState.linkedAtMs = nowMs
     this.#runningDials.delete(peerState.peer)
   }
@@ -130,7 +129,7 @@ export class Reconnector {
     if (known?.status === 'left' || (hasDeparted && peerState.addresses.length === 0)) {
       // The state of a dead peer that has exited is kept. Without its `hasExited`, the peer would count as cut off as
       // soon as a successor takes over its address.
-      if (known?.status !== 'dead' || !peerState.hasExited) this.forget(peerState.peer)
+      if (known?.status !== 'dead' || !peerState.isRefusing) this.forget(peerState.peer)
       return false
     }
     // The peer is back in the view, but its next dial still has the long backoff of a departed member.

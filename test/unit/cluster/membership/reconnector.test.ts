@@ -12,7 +12,7 @@ describe('a dial', () => {
     t.pass(2_000, () => t.heard('a'))
     expect(only(t.linkDown('a'), 'dial')).toEqual([{ type: 'dial', peer: 'a', addresses: ['a:1'], hasDeparted: false }])
     expect(t.status('a')).toBe('alive')
-    const effects = t.dialFailed('a', { hasExited: true })
+    const effects = t.dialFailed('a', { isRefused: true })
     expect(t.status('a')).toBe('dead')
     expect(only(effects, 'gossip')[0]?.records).toMatchObject([{ id: 'a', status: 'dead', firstHand: false }])
   })
@@ -97,7 +97,7 @@ describe('a dial', () => {
     const t = TestMember.linkedTo('z')
     t.pass(2_000, () => t.heard('z'))
     t.linkDown('z')
-    t.dialFailed('z', { hasExited: true })
+    t.dialFailed('z', { isRefused: true })
     const dialsIn = (ms: number): number => {
       let dials = 0
       for (const untilMs = t.nowMs + ms; t.nowMs < untilMs; ) {
@@ -147,7 +147,7 @@ describe('a dial', () => {
     const t = TestMember.linkedTo('z')
     t.pass(1_200, () => t.heard('z'))
     t.linkDown('z')
-    t.dialFailed('z', { foundOther: true, hasExited: true })
+    t.dialFailed('z', { foundOther: true, isRefused: true })
     expect(t.status('z')).toBe('dead')
     const more = (ms: number): number => {
       let dials = 0

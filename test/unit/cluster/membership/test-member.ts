@@ -110,9 +110,9 @@ export class TestMember {
     return this.step({ type: 'linkDown', peer })
   }
 
-  /** `hasExited`: the host of the peer has refused the connection. */
-  dialFailed(peer: string, { foundOther = false, hasExited = false } = {}): Effect[] {
-    return this.step({ type: 'dialFailed', peer, foundOther, hasExited })
+  /** `isRefused`: the host of the peer has refused the connection. */
+  dialFailed(peer: string, { foundOther = false, isRefused = false } = {}): Effect[] {
+    return this.step({ type: 'dialFailed', peer, foundOther, isRefused })
   }
 
   tick(): Effect[] {
