@@ -1,9 +1,10 @@
 /** After a crash, writes that wait for all backups do not wait for a long first copy (replication.md P4). */
 import { expect, it } from 'vitest'
+import { encodeKey } from '../../../lib/base/codec/keys.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { NAMESPACE } from '../../support/copied.ts'
 import { keysOfFirstPartitions } from '../../support/placed.ts'
-import { mesh, products, watch, withProducts } from '../../support/scenario.ts'
+import { mesh, products, times, watch, withProducts } from '../../support/scenario.ts'
 
 const PARTITIONS = 128
 const PAGE = new Uint8Array(32 * 1024)
@@ -71,4 +72,18 @@ it('with little data, writes wait for their new backup even if it is blocked', a
   t.resume(SECOND)
   await t.until(written.promise)
   expect(await cartsAfterSecondCrash(t)).toEqual(CARTS.map(() => 'cart'))
+})
+
+it('a bulk import into an empty mesh is no repair, so each confirmed write has a backup', {
+  tags: ['long']
+}, async () => {
+  const t = await withProducts(3, 14_503, { near: false }, { options: { memory: '400mb' } })
+  t.network.faults.bytesPerSecond = 60e6
+  const stores = times(3, index => t.partsOf(index).store)
+  const countCopiesAfterWrite = async (key: string): Promise<number> => {
+    await products(t, 0).set(key, new Uint8Array(10_000))
+    return stores.filter(store => store.stampOf(NAMESPACE, encodeKey(key, 'products')) > 0).length
+  }
+  const copies = await t.until(Promise.all(times(9_000, i => countCopiesAfterWrite(`k${i}`))))
+  expect(new Set(copies)).toEqual(new Set([2]))
 })
