@@ -103,11 +103,20 @@ it('while a member leaves, the next backup does not answer before its primary wa
 
 it('a backup that wakes from a hang does not trust a part that has waited in its socket', async () => {
   const { t, key } = await withKey(13_606, A, B)
-  // Without gossip, only A would know that B was declared dead. B would just be cut off from it, a limit of Q6.
-  t.network.faults.gossipLoss = 0
   t.pause(B)
   await t.until(setAndRemove(products(t, A), key))
-  await t.run('10ms')
+  slowDown(t, [A], [B])
+  t.resume(B)
+  expect(await t.until(products(t, B).get(key))).toBeUndefined()
+})
+
+it('a backup that wakes from a hang does not answer if writes have skipped it as a suspect', async () => {
+  const t = await withProducts(4, 14_504, { near: false, backups: 2 })
+  const [key] = keysHeldBy(t, 1, A, B) as [string]
+  await t.until(products(t, A).set(key, 'old'))
+  await t.run('5s')
+  t.pause(B)
+  await t.until(setAndRemove(products(t, A), key))
   slowDown(t, [A], [B])
   t.resume(B)
   expect(await t.until(products(t, B).get(key))).toBeUndefined()
