@@ -1,4 +1,5 @@
 /** Caches that follow PGlite, which is PostgreSQL in this process. `test/e2e/postgres.test.ts` has a real server. */
+import { setTimeout as sleep } from 'node:timers/promises'
 import { PGlite } from '@electric-sql/pglite'
 import pg from 'pg'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it, vi } from 'vitest'
@@ -269,6 +270,30 @@ describe('a cache of lists', () => {
       expect(await lists.hasMany(['light', 'wood', 'food'])).toEqual([false, false, true])
       expect(await pages.hasMany(['/light', '/wood', '/food'])).toEqual([false, false, true])
     }, WAIT_MS)
+  })
+
+  it.each([
+    ['a changed row', "UPDATE products SET name = 'Light' WHERE id = 'lamp'"],
+    ['a truncated table', 'TRUNCATE products']
+  ])('invalidates the caches in the listed order, so that no page is rendered from an old row: %s', async (_, sql) => {
+    await setUp(['products'])
+    const render = async (id: string) => `<h1>${(await products.get(id))?.name}</h1>`
+    const pages = mesh.cache('pages', { ttl: '1h', load: render })
+    const following = await followed({ products: [products, pages] })
+    const oldPage = await pages.get('lamp')
+    // The invalidation of the row is slow, and a visitor requests the page meanwhile.
+    const afterVisit =
+      <A extends unknown[], R>(drop: (...args: A) => Promise<R>) =>
+      async (...args: A) => {
+        await sleep(20)
+        await pages.get('lamp')
+        return drop(...args)
+      }
+    products.clear = afterVisit(products.clear.bind(products))
+    products.invalidate = afterVisit(products.invalidate.bind(products))
+    await database.exec(sql)
+    await following.caughtUp()
+    expect(await pages.get('lamp')).not.toBe(oldPage)
   })
 
   it('drops hundreds of tags of one transaction, and gets large numbers exactly', async () => {
