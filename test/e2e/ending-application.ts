@@ -97,6 +97,27 @@ const applications = {
       process.exit(4)
     })
   },
+  /** Like the exit hooks of Prisma, this handler leaves the decision to any other listener. */
+  async exitsIfAlone() {
+    await applications.server()
+    process.once('SIGTERM', async signal => {
+      await sleep(20)
+      if (process.listenerCount(signal) === 0) process.exit(5)
+    })
+  },
+  async resendsIfAlone() {
+    await applications.server()
+    process.once('SIGTERM', signal => process.listenerCount(signal) === 0 && process.kill(process.pid, signal))
+  },
+  /** The test sends a line after the signal. It stands for a request that the load balancer has still sent here. */
+  async finishesRequest() {
+    const mesh = await join()
+    await serve()
+    process.stdin.once('data', async () => {
+      await sleep(IDLE_MS)
+      print(await mesh.cache('pages', { ttl: '1h' }).getOrSet('home', () => 'answered'))
+    })
+  },
   async signalExit() {
     const onExit: (listener: () => void) => void = createRequire(import.meta.url)('signal-exit')
     onExit(() => print('cleaned up'))

@@ -4,9 +4,9 @@
  *
  * @module-tag long
  */
-import { spawn } from 'node:child_process'
+import { spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
-import { writeFileSync } from 'node:fs'
+import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { pathToFileURL } from 'node:url'
@@ -19,13 +19,17 @@ const SHOP = { name: 'shop' }
 const BLOG = { name: 'blog' }
 const THREADED = { ...SHOP, thread: true }
 const MANUAL = { ...SHOP, autoLeave: false }
+const APPLICATION = join(PROGRAMS, 'ending-application.js')
+/** With these arguments, `unshare` runs a program as process 1 of a new namespace. */
+const AS_PROCESS_1 = ['--user', '--map-current-user', '--pid', '--fork', '--kill-child']
+const canRunProcess1 = spawnSync('unshare', [...AS_PROCESS_1, 'true']).status === 0
 
 let processes: Processes
 let keyCount = 0
 
 /** `ended` resolves with the exit code or the signal, and with the output apart from 'ready'. */
-function startNode(...args: string[]) {
-  const child = spawn(process.execPath, args, { env: plainEnv(processes.dir), stdio: ['ignore', 'pipe', 'inherit'] })
+function startProgram(program: string, ...args: string[]) {
+  const child = spawn(program, args, { env: plainEnv(processes.dir), stdio: ['pipe', 'pipe', 'inherit'] })
   onTestFinished(() => void child.kill('SIGKILL'))
   let output = ''
   child.stdout.setEncoding('utf8').on('data', (text: string) => {
@@ -40,7 +44,7 @@ function startNode(...args: string[]) {
 }
 
 function start(application: Application) {
-  return startNode(join(PROGRAMS, 'ending-application.js'), JSON.stringify(application))
+  return startProgram(process.execPath, APPLICATION, JSON.stringify(application))
 }
 
 async function run(application: Application, signal?: NodeJS.Signals) {
@@ -93,6 +97,11 @@ describe('a process with a peer', () => {
     ['a handler that only closes the server', { kind: 'closesServer', signal: 'SIGTERM', end: 0 }],
     ['a handler that calls process.exit()', { kind: 'exits', signal: 'SIGTERM', end: 4, losesKeys: true }],
     ['a handler that calls leave() and process.exit()', { kind: 'leavesAndExits', signal: 'SIGTERM', end: 4 }],
+    ['a handler that exits if it is the last', { kind: 'exitsIfAlone', signal: 'SIGTERM', end: 5, losesKeys: true }],
+    [
+      'a handler that resends the signal if it is the last',
+      { kind: 'resendsIfAlone', signal: 'SIGTERM', end: 'SIGTERM' }
+    ],
     ['signal-exit', { kind: 'signalExit', signal: 'SIGTERM', end: 'SIGTERM', lines: ['cleaned up'] }],
     ["Nest's shutdown hooks", { kind: 'nest', signal: 'SIGTERM', end: 'SIGTERM', lines: ['cleaned up'] }],
     ['two meshes in a script', { kind: 'script', meshes: [SHOP, BLOG], end: 3 }],
@@ -132,7 +141,7 @@ describe('a process with a peer', () => {
           for (const key of ${JSON.stringify(newKeys())}) await carts.set(key, name)
         })`
     )
-    const ended = await startNode('--test', '--test-reporter=tap', file).ended
+    const ended = await startProgram(process.execPath, '--test', '--test-reporter=tap', file).ended
     expect(ended).toEqual({ end: 0, lines: expect.arrayContaining(['# pass 2', '# cancelled 0']) })
   })
 })
@@ -165,6 +174,16 @@ describe('a process', () => {
     ['leavesLater', MANUAL]
   ])('stays a member until its work has ended, and then exits: %s in %j', async (kind, options) => {
     expect(await run({ kind, meshes: [options] })).toEqual({ end: 0, lines: ['still a member'] })
+  })
+
+  it.runIf(canRunProcess1)('keeps serving after SIGTERM if it is process 1, and then exits', async () => {
+    const application: Application = { kind: 'finishesRequest', meshes: [SHOP] }
+    const node = [process.execPath, APPLICATION, JSON.stringify(application)]
+    const { child, printed, ended } = startProgram('unshare', ...AS_PROCESS_1, ...node)
+    await printed('ready')
+    process.kill(Number(readFileSync(`/proc/${child.pid}/task/${child.pid}/children`, 'utf8')), 'SIGTERM')
+    child.stdin.write('request\n')
+    expect(await ended).toEqual({ end: 143, lines: ['answered'] })
   })
 
   async function leaveWhilePeerHangs() {
