@@ -119,6 +119,15 @@ describe('an instance is refused', () => {
     expect(refusalWith(dayjs(dateOf()), classes)).toContain('would not come back equal')
   })
 
+  it('if it has a field that is no data, and the error offers a codec', () => {
+    class Message {
+      text = 'hello'
+    }
+    const advice = 'as classes: { Message: classCodec(Message, {'
+    expect(refusalWith(Object.assign(new Message(), { [Symbol('kind')]: 1 }), { Message })).toContain(advice)
+    expect(refusalWith(Object.assign(new Message(), { render: () => '' }), { Message })).toContain(advice)
+  })
+
   it('if the string of its toJSON leaves out a field', () => {
     class Money {
       readonly amount: string
