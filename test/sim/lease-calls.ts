@@ -13,7 +13,8 @@ import { namespaceOf } from '../../lib/cluster/topology/cache-definition.ts'
 import type { Topology } from '../../lib/cluster/topology/topology.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { mesh, times } from '../support/scenario.ts'
-import { FreshReads, type Source } from './checkers/fresh-reads.ts'
+import { FreshReads, type Read, type Source } from './checkers/fresh-reads.ts'
+import { LinearizableReads } from './checkers/linearizable-reads.ts'
 
 /** The keys that change. None is a prefix of another. */
 const KEYS = times(24, i => `k${String(i).padStart(2, '0')}`)
@@ -28,6 +29,9 @@ const FILLER_KEYS = times(60, i => `c${i}`)
 /** With `tinyMemory`, a data member has room for about ten such values. */
 const EVICTED_PADDING = 'x'.repeat(1_500)
 const TAG_OF_ALL = 'all'
+const GET_FROM_PRIMARY = 'get from the primary'
+/** A change takes about this long to reach its backup. */
+const IN_FLIGHT_MS = 4
 const LOAD_MS_MAX = 10
 /** A value that is sent to its holders, one that they must fetch, and one that takes the bulk lane. */
 const PADDINGS = ['', 'x'.repeat(10_000), 'x'.repeat(BULK_FROM_BYTES)]
@@ -107,6 +111,7 @@ export class LeaseCalls {
   violation: Error | undefined
   /** Called with the primary of a key when a change of it has resolved, before all members read it. */
   onChanged: ((primary: number) => void) | undefined
+  readonly #linearizable = new LinearizableReads()
   readonly #warmVersions = new Set<number>()
   readonly #t: Cluster
   readonly #knobs: CallKnobs
@@ -199,6 +204,16 @@ export class LeaseCalls {
     else this.#judgeRead('get', target, [key], async () => [await cache.get(key)])
   }
 
+  /** While a change is in flight, its primary reads the key, and then another member. The second must not go back. */
+  async #readFromPrimaryTwice(target: Target): Promise<void> {
+    for (const member of [this.#primaryOf(target), this.#pick(this.#runningCallers())]) {
+      await this.#t.sleep(this.#random.float() * IN_FLIGHT_MS)
+      if (!this.#runningCallers().includes(member)) continue
+      const read = async () => [await this.#cacheOf({ ...target, member }).get(target.key, { from: 'primary' })]
+      this.#judgeRead(GET_FROM_PRIMARY, { ...target, member }, [target.key], read)
+    }
+  }
+
   #judgeRead(method: string, target: Target, keys: string[], read: () => Promise<(Row | undefined)[]>): void {
     void this.#call(method, 'read', target, async what => {
       const began = this.fresh.now()
@@ -213,10 +228,18 @@ export class LeaseCalls {
         const name = nameOf(target.cache, this.#versionOf(target.member), keys[i] as string)
         if (row !== undefined) this.fresh.read({ name, what, began, source }, row.id)
         else if (!mayMiss) this.fresh.missed({ name, what, began, source })
+        if (method === GET_FROM_PRIMARY) this.#judgeOrder({ name, what, began, source }, row?.id)
       }
       if (this.#knobs.evictions && this.#hasNoBackup(target)) this.readsWithoutBackup++
       return rows.map(row => row?.id)
     })
+  }
+
+  /** The promise holds in a healthy mesh. A write that may be applied twice can bring its value back. */
+  #judgeOrder(read: Read, value: number | undefined): void {
+    if (this.fresh.hasHadFault || this.mayRepeatWrites) return
+    this.#linearizable.read(read, value, this.fresh.now())
+    if (value !== undefined) this.#linearizable.stored(value, this.fresh.now())
   }
 
   async #load(key: string, member: number): Promise<Row> {
@@ -238,6 +261,7 @@ export class LeaseCalls {
     for (let i = 0; i < count && this.#runningCallers().includes(target.member); i++) {
       const kind = this.#pick(this.#knobs.changes)
       const changed: Target = kind === 'refresh' ? { ...target, cache: 'loaded' } : target
+      if (changed.cache === 'plain') void this.#readFromPrimaryTwice(changed)
       await this.#change(kind, changed)
       this.onChanged?.(this.#primaryOf(changed))
       for (const member of this.#runningCallers()) this.#read({ ...changed, member })
@@ -277,6 +301,7 @@ export class LeaseCalls {
       const { order } = this.fresh.now()
       const { id } = await (kind === 'set' ? this.#set(target) : this.#update(target))
       this.fresh.exists(id)
+      this.#linearizable.stored(id, this.fresh.now())
       this.fresh.changed(names, { what, order, value: id })
       return id
     })

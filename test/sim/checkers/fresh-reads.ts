@@ -66,6 +66,10 @@ export class FreshReads {
     return { order: ++this.#order, ms: this.#nowMs() }
   }
 
+  get hasHadFault(): boolean {
+    return this.#lagEndsMs > 0
+  }
+
   faultBegan(): void {
     this.#lagEndsMs = Number.POSITIVE_INFINITY
   }
