@@ -189,7 +189,7 @@ describe('the warnings of a split', () => {
     await t.run('3s')
     for (const index of [2, 3]) t.crash(index)
     await t.run('1m')
-    expect(warned()[0]).toEqual([expect.stringContaining('3 of 4 members have exited without goodbye')])
+    expect(warned()[0]).toEqual([expect.stringContaining('cannot reach 3 of 4 members')])
   })
 
   it('do not come if one of five crashes, if all are killed one after the other, or if they leave', async () => {

@@ -1,6 +1,6 @@
 /** The driver for bentocache as the guide "Other libraries" shows it. A test compares the two. */
 import type { L2CacheDriver } from 'bentocache/types'
-import type { Cache } from '../../lib/index.ts'
+import type { Cache } from '../../../lib/index.ts'
 
 export function meshDriver(cache: Cache<string>, prefix: string): L2CacheDriver {
   const full = (key: string) => `${prefix}:${key}`

@@ -1,13 +1,10 @@
-import { readFileSync } from 'node:fs'
-import { resolve } from 'node:path'
 import { BentoCache, bentostore } from 'bentocache'
 import { registerCacheDriverTestSuite } from 'bentocache/test_suite'
 import { afterAll, afterEach, assert, beforeAll, describe, expect, it } from 'vitest'
-import { createMesh, type Mesh } from '../../lib/index.ts'
-import { cluster } from '../../lib/testing.ts'
+import { createMesh, type Mesh } from '../../../lib/index.ts'
+import { cluster } from '../../../lib/testing.ts'
 import { meshDriver } from './bentocache-driver.ts'
-
-const ROOT = resolve(import.meta.dirname, '../..')
+import { expectPrinted } from './printed.ts'
 
 const mesh = await createMesh({ name: 'bentocache-suite', listen: false, log: false })
 afterAll(() => mesh.leave())
@@ -62,8 +59,4 @@ it('lets the application go on after the mesh has left', async () => {
   expect(await bento.get({ key: 'key' })).toBeUndefined()
 })
 
-it('is the driver that the guide shows', () => {
-  const read = (path: string) => readFileSync(resolve(ROOT, path), 'utf8')
-  const driver = /export (function[\s\S]*)/.exec(read('test/integrations/bentocache-driver.ts'))?.[1]
-  expect(read('lib/docs/integrations/others.md')).toContain(driver)
-})
+it('is the driver that the guide shows', () => expectPrinted('bentocache-driver.ts'))
