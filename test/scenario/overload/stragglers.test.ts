@@ -260,3 +260,16 @@ describe('the near copies of a straggler', () => {
     expect(sources[sources.indexOf('primary') + 1]).toBe('near')
   })
 })
+
+it('a read that bypasses a straggler returns to it if the backup blocks, and calls no loader', async () => {
+  const { t, loads } = await meshWithLoader(4, 14_490, { near: false })
+  const [key] = keysHeldBy(t, 1, 0, 1) as [string]
+  await t.until(products(t, 2).get(key))
+  await overload(t, 0)
+  t.slow(0, 0)
+  await t.run('1100ms')
+  expect(stragglersSeenBy(t, 2)).toEqual([0])
+  t.pause(1)
+  expect(await t.until(products(t, 2).get(key))).toBe(`row ${key}`)
+  expect(loads).toEqual([key])
+})
