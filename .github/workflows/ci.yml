@@ -18,10 +18,11 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
-    # .ci/run installs Debian packages, and some tests run a process as another user. Both need root.
+    # .ci/run installs Debian packages, and some tests run a process as another user. Both need root. The mesh of Node,
+    # Bun and Deno needs network namespaces, which only a privileged container may create.
     container:
       image: node:24.16.0-bookworm
-      options: --init
+      options: --init --privileged
     steps:
       - uses: actions/checkout@v5
         with:

@@ -9,12 +9,13 @@ import { promisify } from 'node:util'
 import type { Stream } from '@libp2p/interface'
 import { afterEach, describe, expect, test, vi } from 'vitest'
 import { FrameStream } from '../../lib/adapters/libp2p/frame-stream.ts'
-import { admitDialer, PUBLIC_KEY_BYTES, read } from '../../lib/adapters/libp2p/handshake.ts'
+import { admitDialer, GREETING_BYTES, greetingWith, PUBLIC_KEY_BYTES } from '../../lib/adapters/libp2p/handshake.ts'
 import { decodeGreeting, encodeGreeting, type Greeting } from '../../lib/adapters/libp2p/links.ts'
 import { lanesOf, WINDOW_BYTES } from '../../lib/adapters/libp2p/muxer.ts'
 import { meshNode } from '../../lib/adapters/libp2p/node.ts'
 import { Libp2pPubSub } from '../../lib/adapters/libp2p/pubsub.ts'
 import { RELAY_PROTOCOL, RELAYED_STREAMS_MAX } from '../../lib/adapters/libp2p/relay.ts'
+import { read } from '../../lib/adapters/libp2p/steps.ts'
 import { StreamSocket } from '../../lib/adapters/libp2p/stream-socket.ts'
 import { Tcp } from '../../lib/adapters/libp2p/tcp.ts'
 import { libp2pAdapters } from '../../lib/adapters/libp2p/transport.ts'
@@ -382,6 +383,12 @@ describe('gossip', () => {
   })
 })
 
+function tlsRecordTypes(bytes: Buffer): number[] {
+  const types: number[] = []
+  for (let at = 0; at + 5 <= bytes.length; at += 5 + bytes.readUInt16BE(at + 3)) types.push(bytes.readUInt8(at))
+  return types
+}
+
 describe('unauthenticated peers', () => {
   test('silent connections do not keep a member out, and the oldest of them make room', async () => {
     const a = await member()
@@ -402,6 +409,54 @@ describe('unauthenticated peers', () => {
     expect(await b.transport.connect(a.address)).toBe(a.transport.self)
   })
 
+  test('a flood of strangers does not displace a member that has greeted', async () => {
+    const a = await member()
+    const b = await member()
+    const [host, port] = a.address.split(':')
+    const open = () => connect(Number(port), host).on('error', () => {})
+    // The member's handshake is held up after the greetings, until the strangers have displaced each other.
+    const { address, end } = await listenOnLoopback(async near => {
+      const far = open()
+      near.on('error', () => {}).pipe(far)
+      const answer = await read(far, GREETING_BYTES)
+      const strangers = Array.from({ length: 300 }, () => open().resume())
+      cleanups.push(() => [near, far, ...strangers].map(socket => socket.destroy()))
+      await settle(() => strangers.some(socket => socket.destroyed), 'a stranger is displaced')
+      near.write(answer)
+      far.pipe(near)
+    })
+    cleanups.push(end)
+    expect(await b.transport.connect(`${address.host}:${address.port}`)).toBe(a.transport.self)
+  })
+
+  test('a proxy reads nothing but the greetings', async () => {
+    const a = await member()
+    const b = await member()
+    const [host, port] = a.address.split(':')
+    const seen: Buffer[][] = [[], []]
+    const { address, end } = await listenOnLoopback(near => {
+      const far = connect(Number(port), host)
+      for (const [i, socket] of [near, far].entries()) {
+        socket.on('error', () => {}).on('data', bytes => seen[i]?.push(Buffer.from(bytes)))
+        cleanups.push(() => socket.destroy())
+      }
+      near.pipe(far).pipe(near)
+    })
+    cleanups.push(end)
+    await b.transport.connect(`${address.host}:${address.port}`)
+    await settle(() => a.events.ups.length === 1, 'up')
+    const text = Buffer.from('a secret of the application')
+    a.transport.send(b.transport.self, 'data', text)
+    b.transport.send(a.transport.self, 'bulk', text)
+    await settle(() => a.events.frames + b.events.frames === 2, 'both frames')
+    for (const chunks of seen) {
+      const rest = Buffer.concat(chunks).subarray(GREETING_BYTES)
+      // A hello, at most one record for old middleboxes, and then only encrypted records.
+      expect(tlsRecordTypes(rest).join()).toMatch(/^22(,20)?(,23)+$/)
+      expect(rest.includes(text)).toBe(false)
+    }
+  })
+
   test('an unauthenticated peer loses its connection if it is silent, or sends a byte now and then', async () => {
     const [host, port] = (await member()).address.split(':')
     const open = () =>
@@ -410,9 +465,8 @@ describe('unauthenticated peers', () => {
         .resume()
     const silent = open()
     const slow = open()
-    // This is the head of a TLS record with 16 KiB.
-    slow.write(Uint8Array.of(22, 3, 1, 64, 0))
-    const timer = setInterval(() => slow.write('x'), 100)
+    const bytes = [...greetingWith(KEYS)]
+    const timer = setInterval(() => slow.write(Uint8Array.from(bytes.splice(0, 1))), 100)
     cleanups.push(() => clearInterval(timer))
     await settle(() => silent.destroyed && slow.destroyed, 'both are closed')
   })
@@ -475,7 +529,7 @@ describe('relays', () => {
     await node.libp2p.handle(RELAY_PROTOCOL, async (stream: Stream) => {
       const socket = new StreamSocket(stream)
       await read(socket, PUBLIC_KEY_BYTES)
-      await admitDialer(socket, KEYS, node.privateKey)
+      await admitDialer(socket, { keys: KEYS, privateKey: node.privateKey }, 'network')
     })
     const impostor = node.libp2p.peerId.toString()
     await expect(a.transport.connectThrough(impostor, b.transport.self)).rejects.toThrow('led to another member')

@@ -14,6 +14,7 @@ import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it, onTes
 import type { MeshOptions } from '../../lib/index.ts'
 import type { Application } from './ending-application.ts'
 import { type MemberProcess, PROGRAMS, Processes, plainEnv, until } from './processes.ts'
+import { NODE, OTHER_RUNTIMES } from './runtimes/runtime-process.ts'
 
 const SHOP = { name: 'shop' }
 const BLOG = { name: 'blog' }
@@ -43,12 +44,12 @@ function startProgram(program: string, ...args: string[]) {
   }
 }
 
-function start(application: Application) {
-  return startProgram(process.execPath, APPLICATION, JSON.stringify(application))
+function start(application: Application, { command } = NODE) {
+  return startProgram(...(command as [string]), APPLICATION, JSON.stringify(application))
 }
 
-async function run(application: Application, signal?: NodeJS.Signals) {
-  const { child, printed, ended } = start(application)
+async function run(application: Application, signal?: NodeJS.Signals, runtime = NODE) {
+  const { child, printed, ended } = start(application, runtime)
   if (signal !== undefined) {
     await printed('ready')
     child.kill(signal)
@@ -90,7 +91,7 @@ describe('a process with a peer', () => {
     losesKeys?: boolean
   }
 
-  it.each<[string, Ending]>([
+  const ENDINGS: [string, Ending][] = [
     ['a script', { kind: 'script', end: 3 }],
     ['no handler, SIGTERM', { kind: 'server', signal: 'SIGTERM', end: 'SIGTERM' }],
     ['no handler, SIGINT', { kind: 'server', signal: 'SIGINT', end: 'SIGINT' }],
@@ -110,11 +111,20 @@ describe('a process with a peer', () => {
     ['thread: true in a script', { kind: 'script', meshes: [THREADED], end: 3 }],
     ['thread: true in a server', { kind: 'server', meshes: [THREADED], signal: 'SIGTERM', end: 'SIGTERM' }],
     ['autoLeave: false', { kind: 'server', meshes: [MANUAL], signal: 'SIGTERM', end: 'SIGTERM', losesKeys: true }]
-  ])('ends as it does without a mesh: %s', async (_, ending) => {
+  ]
+  /** Nest does not start there, even without a mesh, and a worker thread has no event `beforeExit`. */
+  const NOT_IN_DENO: Application['kind'][] = ['nest', 'worker']
+  const cases = [NODE, ...OTHER_RUNTIMES].flatMap(runtime =>
+    ENDINGS.filter(([, { kind }]) => runtime.name !== 'Deno' || !NOT_IN_DENO.includes(kind)).map(
+      ([title, ending]) => [runtime.name, title, ending, runtime] as const
+    )
+  )
+
+  it.each(cases)('ends as it does without a mesh, in %s: %s', async (_name, _title, ending, runtime) => {
     const { kind, meshes = [SHOP], signal, end, lines = [], losesKeys = false } = ending
     const keys = newKeys()
-    expect(await run({ kind, meshes: [] }, signal)).toEqual({ end, lines })
-    expect(await run({ kind, meshes, keys }, signal)).toEqual({ end, lines })
+    expect(await run({ kind, meshes: [] }, signal, runtime)).toEqual({ end, lines })
+    expect(await run({ kind, meshes, keys }, signal, runtime)).toEqual({ end, lines })
     for (const { name } of meshes) {
       const lost = await lostKeys(peers[name] as MemberProcess, keys)
       expect(lost.length > 0, `${name} has lost ${lost.length} keys`).toBe(losesKeys)

@@ -33,9 +33,9 @@ import {
 } from '../../base/ports/transport.ts'
 import { interned } from '../../base/strings.ts'
 import { FrameStream, type FrameStreamEvents } from './frame-stream.ts'
-import { STEP_MS_MAX } from './handshake.ts'
 import { lanesOf } from './muxer.ts'
 import { relayOf } from './node.ts'
+import { STEP_MS_MAX } from './steps.ts'
 
 export interface LinkHost {
   readonly self: PeerId

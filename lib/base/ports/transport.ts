@@ -87,6 +87,9 @@ export const DIAL_STEP_MS_MAX = 3_000
  */
 export const AUTH_FAILED = 'it has another secret, or none, or its mesh has another name'
 
+/** The most secrets that a member can offer in a handshake. A rotation needs two. */
+export const SECRETS_MAX = 4
+
 /** `connect` timed out. There may still be a member at the address: a slow one, or one behind a broken path. */
 export class ConnectTimeout extends Error {
   constructor(reason = 'no answer in time') {

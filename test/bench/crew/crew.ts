@@ -10,8 +10,8 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { isDeepStrictEqual } from 'node:util'
 import { AskedProcess } from '../../e2e/asked.ts'
 import { plainEnv } from '../../e2e/processes.ts'
+import type { Host } from '../../support/hosts.ts'
 import type { Calls } from '../load.ts'
-import type { Host } from './hosts.ts'
 import type { CrewCommands, CrewPlan, Found, MemberState, OriginCalls } from './member.ts'
 
 const POLL_MS = 100
@@ -58,7 +58,7 @@ export class Crew {
   /** Starts a process that has no mesh yet. */
   start(host?: Host): CrewMember {
     const child = fork(PROGRAM, {
-      ...(host?.node ?? { execArgv: [] }),
+      ...(host ? { execPath: host.enter[0], execArgv: [...host.enter.slice(1), process.execPath] } : { execArgv: [] }),
       env: plainEnv(this.dir),
       serialization: 'advanced',
       stdio: ['ignore', 'ignore', 'pipe', 'ipc']

@@ -3,10 +3,10 @@
  * healthy members read missing keys. The origin needs 5 ms for each of them.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
+import { Hosts } from '../../support/hosts.ts'
 import { failuresOf, type Latency, latencyOf } from '../latency.ts'
 import { type Failure, machineMs } from '../load.ts'
 import { Crew, keysOf } from './crew.ts'
-import { Hosts } from './hosts.ts'
 
 const PLAN = { name: 'troubles', backups: 1, valueBytes: 100 } as const
 const SECRET = 'c2VjcmV0IG9mIHRoZSB0cm91YmxlcywgYWxzbyBub3QgcmFuZG9t'

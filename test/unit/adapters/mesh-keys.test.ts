@@ -15,6 +15,6 @@ it('everybody with the same secret gets the same string, and each purpose and me
 
 it('the string is no part of the key that opens the mesh', async () => {
   const [[text], [key]] = await Promise.all([derivedSecrets('key', 'shop', [OLD]), meshKeys('shop', [OLD])])
-  expect(key?.psk.toString('hex')).not.toContain(text)
-  expect(key?.identity).not.toContain(text?.slice(0, 16))
+  expect(key?.hmacKey.toString('hex')).not.toContain(text)
+  expect(key?.identity.toString('hex')).not.toContain(text?.slice(0, 16))
 })

@@ -9,8 +9,8 @@ import { execFileSync } from 'node:child_process'
 
 export interface Host {
   readonly address: string
-  /** Options of `fork` that start a Node program on this host. */
-  readonly node: { readonly execPath: string; readonly execArgv: string[] }
+  /** The words before a command that run it on this host. */
+  readonly enter: readonly [string, ...string[]]
 }
 
 /** No host has this address, so packets to it reach nobody. */
@@ -27,7 +27,7 @@ export class Hosts {
     const numbers = Array.from({ length: count }, (_, i) => i)
     this.all = numbers.map(i => ({
       address: addressOf(i),
-      node: { execPath: 'ip', execArgv: ['netns', 'exec', this.#host(i), process.execPath] }
+      enter: ['ip', 'netns', 'exec', this.#host(i)]
     }))
     try {
       ip('netns', 'add', this.#switch)
