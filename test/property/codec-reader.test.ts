@@ -4,8 +4,11 @@ import { isDeepStrictEqual } from 'node:util'
 import fc from 'fast-check'
 import { Unpackr } from 'msgpackr'
 import { it } from 'vitest'
+import { inspect } from '../../lib/base/codec/check-encodable.ts'
+import { NO_CLASSES } from '../../lib/base/codec/classes.ts'
 import { unpack } from '../../lib/base/codec/message-pack.ts'
 import { WINDOW_BYTES } from '../../lib/base/codec/read-items.ts'
+import { ShapeList, shapesOf } from '../../lib/base/codec/shapes.ts'
 import { defaultCodec, Undecodable } from '../../lib/base/codec/values.ts'
 import { row, value } from './arbitrary-value.ts'
 
@@ -112,3 +115,13 @@ function comparable(plain: unknown): unknown {
   if (Array.isArray(plain)) return plain.map(comparable)
   return new Map(Object.entries(plain).map(([name, part]) => [comparable(name), comparable(part)]))
 }
+
+it('finds the same shapes while it checks a plain value as in a walk of its own', () => {
+  fc.assert(
+    fc.property(fc.oneof(fc.jsonValue(), row), original => {
+      const shapes = new ShapeList()
+      fc.pre(inspect(original, NO_CLASSES, shapes) === 'plain')
+      deepStrictEqual(shapes, shapesOf(original))
+    })
+  )
+})
