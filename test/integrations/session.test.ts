@@ -6,10 +6,11 @@ import fastifySession from '@fastify/session'
 import express from 'express'
 import session, { type Session } from 'express-session'
 import fastify from 'fastify'
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import { createMesh, type Mesh } from '../../lib/index.ts'
-import { type SessionStore, sessionStore } from '../../lib/integrations/session.ts'
+import { type SessionOptions, type SessionStore, sessionStore } from '../../lib/integrations/session.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
+import { times } from '../support/scenario.ts'
 
 declare module 'express-session' {
   interface SessionData {
@@ -32,12 +33,17 @@ async function startStores(seed: number): Promise<{ t: Cluster; stores: SessionS
   return { t, stores: t.meshes.map(mesh => sessionStore(mesh, session.Store)) }
 }
 
-/** Calls a method of a store, and returns what its callback gets. */
-function call<T>(t: Cluster, method: (callback: (error: unknown, answer?: never) => void) => void): Promise<T> {
-  const called = new Promise<T>((resolve, reject) => {
+type Method = (callback: (error: unknown, answer?: never) => void) => void
+
+/** Calls a method of a store, and resolves with what its callback gets. */
+function callbackOf<T>(method: Method): Promise<T> {
+  return new Promise<T>((resolve, reject) => {
     method((error, answer) => (error ? reject(error) : resolve(answer as T)))
   })
-  return t.until(called)
+}
+
+function call<T>(t: Cluster, method: Method): Promise<T> {
+  return t.until(callbackOf<T>(method))
 }
 
 function inMs(ms: number): Date {
@@ -285,9 +291,9 @@ describe('sessionStore', () => {
     const save = (page: number) => new Promise(done => first.compareAndSet('a', 'a', { page }, done))
     const errors = await t.until(Promise.all(Array.from({ length: 50 }, (_, page) => save(page))))
     expect(errors.filter(Boolean)).toEqual([])
-    const { local, primary } = (t.meshes[0] as Mesh).cache('sessions').stats().reads
+    const { local, primary, near } = (t.meshes[0] as Mesh).cache('sessions').stats().reads
     // Each save reads once to see whether the session has changed, and once for each attempt to write it.
-    expect(local + primary).toBeLessThan(50 * 3)
+    expect(local + primary + near).toBeLessThan(50 * 3)
   })
 
   it('knows the logins and logouts of another region', async () => {
@@ -323,6 +329,112 @@ describe('sessionStore', () => {
     expect(() => sessionStore(mesh, session as never)).toThrow("got the function 'session'. Write sessionStore(mesh, ")
     expect(() => sessionStore(mesh, undefined as never)).toThrow('got undefined.')
     expect(() => sessionStore(Promise.resolve(mesh) as never, EventEmitter)).toThrow('Expected a mesh, got a promise')
+  })
+})
+
+/** Calls the store as each framework does for a request that changes its session with `change`, or only reads it. */
+type Request = (store: SessionStore, id: string, change?: object) => Promise<{ user?: string } | undefined>
+
+const byExpress: Request = async (store, id, change) => {
+  const opened = await callbackOf<(Session & { user?: string }) | undefined>(done =>
+    (store as unknown as session.Store).load(id, done as never)
+  )
+  if (opened === undefined) return undefined
+  const touched = Object.assign(opened, change).touch()
+  await callbackOf(done => store[change ? 'set' : 'touch'](id, touched, done))
+  return opened
+}
+
+const byFastify: Request = async (store, id, change) => {
+  const stored = await callbackOf<{ cookie: session.Cookie; user?: string } | undefined>(done => store.get(id, done))
+  if (stored === undefined) return undefined
+  const { originalMaxAge } = stored.cookie
+  const cookie = { ...stored.cookie, expires: originalMaxAge ? inMs(originalMaxAge) : null }
+  await callbackOf(done => store.compareAndSet(id, id, { ...stored, ...change, cookie }, done))
+  return stored
+}
+
+describe.each([
+  ['express-session', byExpress],
+  ['@fastify/session', byFastify]
+])('the requests of %s', (_, request) => {
+  const IDS = times(12, i => `session-${i}`)
+  const LIFETIME_MS = 100_000
+
+  /** Each member has read each session. `Date.now` follows the virtual time. */
+  async function startReading(seed: number, maxAge: number | null = LIFETIME_MS, options: SessionOptions = {}) {
+    const t = cluster(3, { seed })
+    await t.run('8s')
+    const wallMsOf = (index: number) => t.partsOf(index).meshClock.wallOf(t.partsOf(index).meshClock.now())
+    vi.spyOn(Date, 'now').mockImplementation(() => Math.round(wallMsOf(0)))
+    for (const index of [1, 2]) t.jumpClock(index, wallMsOf(0) - wallMsOf(index))
+    await t.run('8s')
+    const stores = t.meshes.map(
+      (mesh): SessionStore => sessionStore(mesh, session.Store, { ttl: LIFETIME_MS, ...options })
+    )
+    const cookie = { expires: maxAge && inMs(maxAge), originalMaxAge: maxAge }
+    await t.until(Promise.all(IDS.map(id => callbackOf(done => stores[0]?.set(id, { user: 'Ann', cookie }, done)))))
+    const usersAt = async (index: number, change?: object) => {
+      const sessions = await Promise.all(IDS.map(id => request(stores[index] as SessionStore, id, change)))
+      return [...new Set(sessions.map(each => each?.user))]
+    }
+    const readEverywhere = async () => [...new Set((await t.until(Promise.all([0, 1, 2].map(i => usersAt(i))))).flat())]
+    for (const _ of times(3, i => i)) await readEverywhere()
+    const caches = t.meshes.map(mesh => mesh.cache('sessions'))
+    const remoteReads = () => caches.reduce((sum, cache) => sum + cache.stats().reads.primary, 0)
+    return { t, stores, caches, usersAt, readEverywhere, remoteReads }
+  }
+
+  it.each([LIFETIME_MS, null])(
+    'neither write nor leave the process if they only read, with the maxAge %s',
+    async maxAge => {
+      const { t, caches, readEverywhere, remoteReads } = await startReading(14_701, maxAge)
+      const touches = caches.map(cache => vi.spyOn(cache, 'touch'))
+      const before = remoteReads()
+      for (const _ of times(10, i => i)) {
+        expect(await readEverywhere()).toEqual(['Ann'])
+        await t.run('50ms')
+      }
+      expect([touches.flatMap(touch => touch.mock.calls), remoteReads()]).toEqual([[], before])
+    }
+  )
+
+  it.each([LIFETIME_MS, null])('keep a session alive from any process, with the maxAge %s', async maxAge => {
+    const { t, usersAt } = await startReading(14_702, maxAge)
+    // The short pauses skip the extension. After each long one, hardly any lifetime is left.
+    for (const [i, pauseMs] of [900, 98_900, 900, 900, 98_900, 99_500, 900].entries()) {
+      await t.run(pauseMs)
+      expect(await t.until(usersAt(i % 3))).toEqual(['Ann'])
+    }
+    await t.run(LIFETIME_MS + 100)
+    expect(await t.until(usersAt(0))).toEqual([undefined])
+  })
+
+  it('send a change to the holders of a session, which need not fetch it', async () => {
+    const { t, usersAt, readEverywhere, remoteReads } = await startReading(14_703)
+    await t.until(usersAt(1, { user: 'Bob' }))
+    const before = remoteReads()
+    expect([await readEverywhere(), remoteReads()]).toEqual([['Bob'], before])
+  })
+
+  it.each([300, 2_200])('see a change and a logout in a holder that was blocked for %i ms', async blockedMs => {
+    const { t, stores, usersAt, readEverywhere } = await startReading(14_704)
+    async function usersAfterBlock(write: () => Promise<unknown>) {
+      await readEverywhere()
+      t.pause(2)
+      const resumed = t.sleep(blockedMs).then(() => t.resume(2))
+      await t.until(write())
+      // The holder reads in its first turn, before it has seen its socket.
+      return t.until(resumed.then(() => usersAt(2)))
+    }
+    expect(await usersAfterBlock(() => usersAt(0, { user: 'Bob' }))).toEqual(['Bob'])
+    const logOut = () => Promise.all(IDS.map(id => callbackOf(done => stores[1]?.destroy(id, done))))
+    expect(await usersAfterBlock(logOut)).toEqual([undefined])
+  })
+
+  it('read from the primary with near: false', async () => {
+    const { caches } = await startReading(14_705, LIFETIME_MS, { near: false })
+    expect(caches.map(cache => cache.stats().reads.near)).toEqual([0, 0, 0])
   })
 })
 
