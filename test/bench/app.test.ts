@@ -141,7 +141,6 @@ describe('the command', { tags: ['long'] }, () => {
   const bench = (...options: string[]) => promisify(execFile)(process.execPath, [MAIN, 'app', ...options])
 
   it.each([
-    ['--mix blog', "Expected --mix to be shop or session, got 'blog'."],
     ['--members 2.5', "Expected --members to be a whole number, got '2.5'."],
     ['--rounds 0', "Expected --rounds from 1 to 100, got '0'."],
     [

@@ -6,7 +6,6 @@
  *     npm run bench -- app                                          five contenders in five phases, about ten minutes
  *     npm run bench -- app --only cachemesh,ioredis --phases max    one comparison, about 90 seconds
  *     npm run bench -- app --only cachemesh,ioredis-wait,bentocache-defaults --phases max
- *     npm run bench -- app --mix session --phases max,300
  *     npm run bench -- app --only cachemesh,ioredis --phases 20:render=5 --seconds 10
  *     npm run bench -- app --only cachemesh,cachemesh-thread --phases max,300:render=5,300:block=200 --seconds 4
  *     npm run bench -- app --only cachemesh,ioredis --members 12 --keys 20000 --callers 6 --warm 60

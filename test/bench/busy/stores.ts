@@ -53,10 +53,10 @@ async function joinMesh(plan: MeshPlan, load: Load): Promise<Stores> {
   return stores
 }
 
-/** As in the store for `express-session`, sessions have no near copies, and a response does not wait for a `touch`. */
+/** As in the store for `express-session`, a session is extended in the background, and only by 1 % of its TTL or more. */
 function meshSessions(mesh: Mesh): Sessions {
   const ttl = `${SESSION_TTL_S}s` as const
-  const cache = mesh.cache<object>('sessions', { ttl, near: false })
+  const cache = mesh.cache<object>('sessions', { ttl })
   let hasWarned = false
   const warnOnce = (error: Error) => {
     if (!hasWarned) console.warn(`A session was not touched: ${error.message}`)
@@ -65,7 +65,10 @@ function meshSessions(mesh: Mesh): Sessions {
   return {
     get: user => cache.get(user),
     set: (user, session) => cache.set(user, session),
-    touch: async user => void cache.touch(user, ttl, { backupAcks: 0 }).catch(warnOnce)
+    async touch(user) {
+      const leftMs = ((await cache.getEntry(user))?.expiresAt ?? 0) - Date.now()
+      if (leftMs < 0.99 * SESSION_TTL_S * 1_000) cache.touch(user, ttl, { backupAcks: 0 }).catch(warnOnce)
+    }
   }
 }
 

@@ -1,0 +1,83 @@
+/**
+ * `npm run bench -- sessions` measures whole requests with a session: four Express processes, `express-session` with a
+ * rolling cookie, and users who reach any process. The store is cachemesh's or `connect-redis`.
+ *
+ *     npm run bench -- sessions                                      everything, about five minutes
+ *     npm run bench -- sessions --rtt 0 --changes 0.02
+ *     npm run bench -- sessions --only cachemesh,cachemesh-no-near,connect-redis --users 20000
+ */
+import { commandLine, integerOption, namesOption, numberOption, refuse } from '../support/command-line.ts'
+import { isInstalled, Processes } from './processes.ts'
+import { Network } from './production/network.ts'
+import { machineLine, printLine, tableOf } from './report.ts'
+import { interleaved } from './rounds.ts'
+import { type Figures, type Load, Site, STORES, type StoreName } from './sessions/site.ts'
+
+const USAGE = `Usage: npm run bench -- sessions [options]
+  --only NAME[,NAME]   ${STORES.join(', ')} (the first and the last)
+  --rtt LIST           round trips of the network in ms, with TLS; 0 means socket files (0,0.5)
+  --changes LIST       shares of the requests that change their session (0.02,0.1)
+  --connections LIST   requests in flight (64,4)
+  --users N            sessions, which are equally busy (500)
+  --warm SECONDS       of full load for each store, while V8 compiles the code (20)
+  --rounds N           turns of each store in each case (5)
+  --seconds N          of each turn (2)`
+
+const text = (fallback: string) => ({ type: 'string', default: fallback }) as const
+const given = commandLine(
+  {
+    only: text('cachemesh,connect-redis'),
+    rtt: text('0,0.5'),
+    changes: text('0.02,0.1'),
+    connections: text('64,4'),
+    users: text('500'),
+    warm: text('20'),
+    rounds: text('5'),
+    seconds: text('2')
+  },
+  USAGE
+)
+const stores = namesOption('only', given.only, STORES, USAGE)
+const roundTripsMs = given.rtt.split(',').map(each => numberOption('rtt', each, { min: 0, max: 100 }, USAGE))
+const shares = given.changes.split(',').map(each => numberOption('changes', each, { min: 0, max: 1 }, USAGE))
+const counts = given.connections.split(',').map(each => integerOption('connections', each, { min: 1, max: 512 }, USAGE))
+const users = integerOption('users', given.users, { min: 1, max: 100_000 }, USAGE)
+const rounds = integerOption('rounds', given.rounds, { min: 1, max: 100 }, USAGE)
+const warmUpMs = 1_000 * numberOption('warm', given.warm, { min: 0, max: 300 }, USAGE)
+const turnMs = 1_000 * numberOption('seconds', given.seconds, { min: 0.1, max: 60 }, USAGE)
+if (stores.includes('connect-redis') && !isInstalled('redis-server'))
+  refuse('Expected redis-server on the PATH. Install it, or pass --only cachemesh.')
+
+const processes = new Processes()
+printLine(`${machineLine()}\nFour Express processes serve ${users} users. CPU time includes Redis.`)
+for (const roundTripMs of roundTripsMs) await measureNetwork(roundTripMs)
+process.exit()
+
+async function measureNetwork(roundTripMs: number): Promise<void> {
+  const network = roundTripMs > 0 ? await Network.start(processes, roundTripMs) : undefined
+  const sites = new Map<string, Site>()
+  for (const name of stores) sites.set(name, await startWarm(name, network))
+  const link = network === undefined ? 'socket files' : `TLS with a round trip of ${roundTripMs} ms`
+  for (const changeShare of shares)
+    for (const connections of counts) await measureCase(sites, link, { changeShare, connections, ms: turnMs })
+  network?.close()
+  await processes.endAll()
+}
+
+async function startWarm(name: StoreName, network: Network | undefined): Promise<Site> {
+  const site = await Site.start(name, { processes, network, users })
+  await site.run({ changeShare: Math.max(...shares), connections: Math.max(...counts), ms: warmUpMs })
+  return site
+}
+
+async function measureCase(sites: ReadonlyMap<string, Site>, link: string, load: Load): Promise<void> {
+  const turns = await interleaved(stores, rounds, name => (sites.get(name) as Site).run(load))
+  const rows = [...turns].map(([contender, all]) => ({ contender, figures: byLabel(all) }))
+  const title = `${link}, ${load.changeShare * 100} % changes, ${load.connections} connections`
+  printLine(`\n${tableOf({ title, compared: 'CPU µs', baseline: 'connect-redis', rows })}`)
+}
+
+function byLabel(turns: readonly Figures[]): Record<string, number[]> {
+  const labels = Object.keys(turns[0] as Figures) as (keyof Figures)[]
+  return Object.fromEntries(labels.map(label => [label, turns.map(turn => turn[label])]))
+}
