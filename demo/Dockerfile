@@ -4,7 +4,7 @@
 #   docker run --publish 127.0.0.1:6379:6379 --env CACHEMESH_REDIS_PASSWORD=at-least-16-characters cachemesh
 #
 # `compose.yaml` starts three of them.
-FROM node:24-slim
+FROM node:26-slim
 
 WORKDIR /app
 RUN npm install --ignore-scripts --no-audit --no-fund cachemesh@0.1 && npm cache clean --force

@@ -21,7 +21,7 @@ jobs:
     # .ci/run installs Debian packages, and some tests run a process as another user. Both need root. The mesh of Node,
     # Bun and Deno needs network namespaces, which only a privileged container may create.
     container:
-      image: node:24.16.0-bookworm
+      image: node:26.15.1-bookworm
       options: --init --privileged
     steps:
       - uses: actions/checkout@v5
@@ -31,9 +31,4 @@ jobs:
           persist-credentials: false
       - name: Let git read the checkout, which belongs to the runner's user
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - name: Install micromamba, which provides the other versions of Node.js
-        uses: mamba-org/setup-micromamba@v2
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
       - run: .ci/run

@@ -4,7 +4,7 @@
  */
 
 const MB = 1024 ** 2
-/** Node, the code, V8's young generation at its size in Node 24, and buffers that wait for the garbage collector. */
+/** Node, the code, V8's young generation at its full size, and buffers that wait for the garbage collector. */
 const BASE_BYTES = 300 * MB
 /** A second V8 heap, with the same code and a young generation of its own. */
 const THREAD_BYTES = 200 * MB

@@ -18,12 +18,9 @@ export function pause(clock: Pick<Timers, 'after'>, ms: number): Promise<void> {
  * callback does not.
  */
 export function inThisContext<T>(work: (value: T) => void): (value: T) => void {
-  let call = (_: T): void => {}
-  const called = new Promise<T>(resolve => {
-    call = resolve
-  })
-  void called.then(work)
-  return call
+  const { promise, resolve } = Promise.withResolvers<T>()
+  void promise.then(work)
+  return resolve
 }
 
 /** Resolves with the result of `work`, or with undefined on timeout. The work is not cancelled. */

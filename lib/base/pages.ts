@@ -19,9 +19,6 @@ const MAPPINGS_MAX = 16_384
 /** Bun does not use V8. It keeps the pages of a resizable buffer until the next garbage collection, so it gains nothing. */
 const IS_BUN = 'Bun' in globalThis
 
-/** The types of ES2023 lack the second argument. */
-type ResizableConstructor = new (length: number, options: { maxByteLength: number }) => ArrayBuffer
-
 export class PageAllocator {
   #mappings = 0
   #mappingsMax: number
@@ -44,7 +41,7 @@ export class PageAllocator {
 
   #map(length: number): ArrayBuffer | undefined {
     try {
-      return new (ArrayBuffer as ResizableConstructor)(length, { maxByteLength: length })
+      return new ArrayBuffer(length, { maxByteLength: length })
     } catch (error) {
       if (!(error instanceof RangeError)) throw error
       // The system has a lower limit. V8 collects the whole heap before it gives up, so another attempt would be costly.

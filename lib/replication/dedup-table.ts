@@ -205,7 +205,7 @@ export class DedupTable {
 
   #dropBelow(caller: Caller, openFrom: number): void {
     caller.openFrom = Math.max(caller.openFrom, openFrom)
-    for (let number = caller.replies.first; number !== undefined && number < caller.openFrom; ) {
+    for (let number = caller.replies.first; number !== undefined && number < caller.openFrom;) {
       this.#drop(caller, number)
       number = caller.replies.first
     }

@@ -122,7 +122,7 @@ class Client {
   }
 
   async #timed(operation: Operation, tally: { calls: number }, latencies: Float64Array, until: number): Promise<void> {
-    for (let now = performance.now(); now < until; ) {
+    for (let now = performance.now(); now < until;) {
       await this.#call(operation)
       const after = performance.now()
       latencies[tally.calls++ % LATENCIES_MAX] = after - now

@@ -14,7 +14,7 @@ export async function startEcho(valueBytes: number): Promise<{ port: number; ser
     socket.setNoDelay(true)
     const reader = new MessageReader()
     socket.on('error', () => socket.destroy())
-    socket.on('data', piece => {
+    socket.on('data', (piece: Buffer) => {
       const answers: Buffer[] = []
       reader.push(piece, number => answers.push(headerOf(number, value.length), value))
       if (answers.length > 0) socket.write(Buffer.concat(answers))
@@ -35,7 +35,7 @@ export class EchoClient {
   private constructor(socket: Socket) {
     this.#socket = socket
     const reader = new MessageReader()
-    socket.on('data', piece =>
+    socket.on('data', (piece: Buffer) =>
       reader.push(piece, (number, body) => {
         this.#waiting.get(number)?.(body)
         this.#waiting.delete(number)

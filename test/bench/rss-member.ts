@@ -62,7 +62,7 @@ let failedCalls = 0
 async function run(order: Order): Promise<Usage> {
   await mesh.ready({ members })
   const beganMs = performance.now()
-  for (let bytes = 0; bytes < order.totalBytes; ) {
+  for (let bytes = 0; bytes < order.totalBytes;) {
     bytes += await writeAndRead(order)
     const aheadMs = beganMs + (bytes / order.bytesPerSecond) * 1_000 - performance.now()
     if (aheadMs > 0) await sleep(aheadMs)

@@ -7,7 +7,7 @@ const POLL_MS = 2
 
 /** For adapters that run in real time. */
 export const settleInRealTime: Settle = async (condition, description) => {
-  for (const endMs = performance.now() + REAL_MS_MAX; performance.now() < endMs; ) {
+  for (const endMs = performance.now() + REAL_MS_MAX; performance.now() < endMs;) {
     if (condition()) return
     await new Promise(resolve => setTimeout(resolve, POLL_MS))
   }

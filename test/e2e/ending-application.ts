@@ -5,7 +5,6 @@
 import { once } from 'node:events'
 import { writeSync } from 'node:fs'
 import { createServer, type Server } from 'node:http'
-import { createRequire } from 'node:module'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { isMainThread, Worker } from 'node:worker_threads'
 import type { Mesh, MeshOptions } from '../../lib/index.ts'
@@ -119,7 +118,7 @@ const applications = {
     })
   },
   async signalExit() {
-    const onExit: (listener: () => void) => void = createRequire(import.meta.url)('signal-exit')
+    const { onExit } = await import('signal-exit')
     onExit(() => print('cleaned up'))
     await applications.server()
   },

@@ -269,7 +269,7 @@ const commands = {
     for (let page = 0; page < pages; page++) {
       const shown = Array.from({ length: 10 }, () => keys[Math.floor(Math.random() * keys.length)] as Key)
       await Promise.all(shown.map(key => products().get(key)))
-      for (const untilMs = performance.now() + 120 + 80 * Math.random(); performance.now() < untilMs; );
+      for (const untilMs = performance.now() + 120 + 80 * Math.random(); performance.now() < untilMs;);
     }
   }
 }

@@ -10,10 +10,7 @@ const DONE = { code: 0, output: 'done\n' }
 
 /** This Node, and the programs that CI names in the environment. */
 const RUNTIMES = [
-  { name: 'this Node', program: process.execPath, args: ['--expose-gc'] },
-  { name: 'Node 20', program: process.env.NODE20, args: ['--expose-gc'] },
-  { name: 'Node 22', program: process.env.NODE22, args: ['--expose-gc'] },
-  { name: 'the newest Node', program: process.env.NODE_NEWEST, args: ['--expose-gc'] },
+  { name: 'Node', program: process.execPath, args: ['--expose-gc'] },
   { name: 'Deno', program: process.env.DENO, args: ['run', '--allow-all', '--v8-flags=--expose-gc'] },
   { name: 'Bun', program: process.env.BUN, args: [] }
 ]

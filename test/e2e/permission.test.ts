@@ -6,11 +6,7 @@ import { expect, it, onTestFinished } from 'vitest'
 import { run } from './package/packed.ts'
 
 const ROOT = resolve(import.meta.dirname, '../..')
-const FLAGS = process.allowedNodeEnvironmentFlags
-const PERMISSION = [
-  FLAGS.has('--permission') ? '--permission' : '--experimental-permission',
-  ...(FLAGS.has('--allow-net') ? ['--allow-net'] : [])
-]
+const PERMISSION = ['--permission', '--allow-net']
 const PROGRAM = `
 const { createMesh } = require('./dist/commonjs/index.js')
 createMesh({ name: 'permission', listen: '127.0.0.1:0' }).then(mesh => mesh.leave())`

@@ -163,8 +163,7 @@ describe('an application whose keys have a thread', () => {
   })
 
   it('learns which option the permission model of Node needs for the thread', async () => {
-    const flag = process.allowedNodeEnvironmentFlags.has('--permission') ? '--permission' : '--experimental-permission'
-    const { output } = await run('write', [flag, '--allow-fs-read=*', '--allow-fs-write=*'])
+    const { output } = await run('write', ['--permission', '--allow-fs-read=*', '--allow-fs-write=*'])
     expect(output).toMatch(/thread: true needs .* --allow-worker/)
   })
 

@@ -1,6 +1,7 @@
 import keyvTestSuite, { keyvIteratorTests } from '@keyv/test-suite'
 import { createCache } from 'cache-manager'
-import Keyv, { type KeyvStoreAdapter } from 'keyv'
+import Keyv6 from 'keyv'
+import Keyv, { type KeyvStoreAdapter } from 'keyv5'
 import * as vitest from 'vitest'
 import { afterAll, describe, expect, it } from 'vitest'
 import { createMesh, type Mesh } from '../../lib/index.ts'
@@ -17,9 +18,10 @@ function errorsOf(keyv: Keyv): unknown[] {
   return errors
 }
 
+// The suite, like cache-manager, exists for Keyv 5 only. Its types name an older Vitest and the installed Keyv 6.
 describe('the suite of keyv', () => {
-  keyvTestSuite(vitest, Keyv, () => keyvStore(mesh))
-  keyvIteratorTests(vitest, Keyv, () => keyvStore(mesh))
+  keyvTestSuite(vitest as never, Keyv as never, () => keyvStore(mesh))
+  keyvIteratorTests(vitest as never, Keyv as never, () => keyvStore(mesh))
 })
 
 it('has the type that keyv 5 asks for', () => {
@@ -47,27 +49,38 @@ it('shares values, deletes and clears between members, one namespace at a time',
   expect(await t.until(keyvAt(first, 'a:b').has(keys))).toEqual(keys.map(() => true))
 })
 
-it('separates namespaces also if Keyv leaves the keys alone, as keyv 6 does', async () => {
-  const keyvOf = (namespace?: string) => new Keyv({ store: keyvStore(mesh), namespace, useKeyPrefix: false } as object)
-  const a = keyvOf('plain-a')
-  const b = keyvOf('plain-b')
-  const none = keyvOf(undefined)
-  await Promise.all([a.set('key', 'a'), b.set('key', 'b'), none.set('key', 'none')])
-  expect(await Promise.all([a.get('key'), b.get('key'), none.get('key')])).toEqual(['a', 'b', 'none'])
-  await none.clear()
-  expect(await Promise.all([a.get('key'), b.get('key'), none.get('key')])).toEqual(['a', 'b', undefined])
-})
+describe('keyv 6', () => {
+  const keyvOf = (namespace?: string) =>
+    new Keyv6({ store: keyvStore(mesh, { name: 'six' }), ...(namespace !== undefined && { namespace }) })
 
-it('tells keyv 6 for each key whether it had a value, and keyv 5 whether all had one', async () => {
-  const five = keyvStore(mesh, { name: 'deleted' })
-  const six = keyvStore(mesh, { name: 'deleted' })
-  // Keyv 6 looks for this property when it gets a store.
-  expect(six.capabilities).toEqual({})
-  for (const store of [five, six]) {
-    await store.set('there', 1)
-    const deleted = await store.deleteMany(['there', 'missing'])
-    expect(deleted).toEqual(store === six ? [true, false] : false)
-  }
+  it('separates namespaces, although it leaves the keys alone', async () => {
+    const a = keyvOf('plain-a')
+    const b = keyvOf('plain-b')
+    const none = keyvOf(undefined)
+    await Promise.all([a.set('key', 'a'), b.set('key', 'b'), none.set('key', 'none')])
+    expect(await Promise.all([a.get('key'), b.get('key'), none.get('key')])).toEqual(['a', 'b', 'none'])
+    await none.clear()
+    expect(await Promise.all([a.get('key'), b.get('key'), none.get('key')])).toEqual(['a', 'b', undefined])
+    expect(await Array.fromAsync(a.iterator())).toEqual([['key', 'a']])
+  })
+
+  it('learns for each key whether it had a value, and keyv 5 whether all had one', async () => {
+    const six = keyvOf('deleted')
+    const five = new Keyv({ store: keyvStore(mesh), namespace: 'deleted' })
+    expect(await Promise.all([six.set('there', 1), five.set('there', 1)])).toEqual([true, true])
+    expect(await six.deleteMany(['there', 'missing'])).toEqual([true, false])
+    expect(await five.deleteMany(['there', 'missing'])).toBe(false)
+  })
+
+  it('passes a TTL on as a duration', async () => {
+    const keyv = keyvOf('timed')
+    await keyv.set('one', 'value', 3_600_000)
+    expect(await keyv.setMany([{ key: 'many', value: 'value', ttl: 3_600_000 }])).toEqual([true])
+    for (const key of ['one', 'many']) {
+      const entry = await mesh.cache<string, [string, string]>('six').getEntry(['timed', key])
+      expect(Math.round(((entry?.expiresAt ?? 0) - Date.now()) / 60_000)).toBe(60)
+    }
+  })
 })
 
 it('takes a TTL in milliseconds, for ever without one, and a TTL that has elapsed as the end of the value', async () => {

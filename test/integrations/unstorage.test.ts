@@ -1,9 +1,9 @@
+import { AsyncLocalStorage } from 'node:async_hooks'
 import { createStorage, type Storage, type StorageValue } from 'unstorage'
 import { afterAll, afterEach, describe, expect, it } from 'vitest'
 import { createMesh, type Mesh, type MeshOptions, sharedMesh } from '../../lib/index.ts'
 import meshDriver from '../../lib/integrations/unstorage.ts'
 import { cluster } from '../../lib/testing.ts'
-import { asyncContext } from '../support/async-context.ts'
 
 const mesh = await createMesh({ name: 'unstorage-suite', listen: false, log: false })
 afterAll(() => mesh.leave())
@@ -167,7 +167,7 @@ it('starts a mesh from options with the first call, and leaves it with dispose',
 })
 
 it('does not pass the async context of the request that starts the mesh on to loaders and listeners', async () => {
-  const request = asyncContext()
+  const request = new AsyncLocalStorage<string>()
   const options: MeshOptions = { name: 'unstorage-context', listen: false, log: false }
   const storage = createStorage({ driver: meshDriver({ mesh: options, name: 'pages' }) })
   await request.run('first', () => storage.getItem('key'))

@@ -1,4 +1,4 @@
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 
 /** Among them are both halves of an emoji, and what JSON escapes. */
 const awkwardUnit = fc.constantFrom('\ud83d', '\ude00', '\ufeff', '\ufffd', '\0', '"', '\\', 'u', 'é')

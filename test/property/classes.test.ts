@@ -1,7 +1,7 @@
 /** Instances of declared classes come back equal, wherever they are in a value and whichever copy answers. */
 import { ObjectId } from 'bson'
 import { Decimal } from 'decimal.js'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { DateTime } from 'luxon'
 import { expect, it } from 'vitest'
 import { classCodec } from '../../lib/index.ts'

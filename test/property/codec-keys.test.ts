@@ -1,4 +1,4 @@
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { expect, it } from 'vitest'
 import { decodeKey, encodeKey, type Key } from '../../lib/base/codec/keys.ts'
 

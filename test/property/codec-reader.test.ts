@@ -1,7 +1,7 @@
 /** Compares our reader of MessagePack with msgpackr's decoder, on sound and on damaged bytes. */
 import { deepStrictEqual, ok } from 'node:assert'
 import { isDeepStrictEqual } from 'node:util'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { Unpackr } from 'msgpackr'
 import { it } from 'vitest'
 import { inspect } from '../../lib/base/codec/check-encodable.ts'

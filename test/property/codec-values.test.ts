@@ -1,5 +1,5 @@
 import { deepStrictEqual } from 'node:assert'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { it } from 'vitest'
 import { defaultCodec } from '../../lib/base/codec/values.ts'
 import { row, value } from './arbitrary-value.ts'

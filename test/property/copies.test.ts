@@ -3,7 +3,7 @@
  * step, its sums and counts are exact and its limits hold. It evicts copies by whole partitions only. A record keeps
  * its position until it changes, so a follower that reads all changes has the same records.
  */
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { encodeTags } from '../../lib/base/codec/tags.ts'
 import { Stats } from '../../lib/base/observe/stats.ts'

@@ -1,6 +1,6 @@
 /** Whatever `JSON.parse` returns comes back equal, whichever way it takes through a mesh. */
 import { deepStrictEqual } from 'node:assert'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { expect, it } from 'vitest'
 import { keysHeldBy, loseLinksTo } from '../support/copied.ts'
 import { mesh, products, withProducts } from '../support/scenario.ts'

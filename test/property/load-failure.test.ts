@@ -1,4 +1,4 @@
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { it } from 'vitest'
 import { decodeFailure, encodeFailure, FAILURE_BYTES_MAX } from '../../lib/base/codec/errors.ts'
 

@@ -1,4 +1,4 @@
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { HEAD_BYTES, type MuxKind, MuxReader, PIECE_BYTES_MAX, writeHead } from '../../lib/adapters/libp2p/muxer.ts'
 

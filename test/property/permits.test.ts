@@ -2,7 +2,7 @@
  * Random histories of members that share the permits of one origin. Messages have delays, and each member gets a new
  * view at another time. Members join and crash, and links break. The origin counts its calls.
  */
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { cacheDefinition } from '../../lib/api/cache-options.ts'
 import { Stats } from '../../lib/base/observe/stats.ts'

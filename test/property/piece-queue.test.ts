@@ -1,4 +1,4 @@
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { PieceQueue } from '../../lib/adapters/libp2p/piece-queue.ts'
 import { release } from '../../lib/base/memory.ts'

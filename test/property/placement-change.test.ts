@@ -1,9 +1,10 @@
 /** When members join or depart, only the necessary partitions move (placement.md S1). */
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { expect, it } from 'vitest'
 import type { Salt } from '../../lib/cluster/placement/hash.ts'
 import { PARTITIONS } from '../../lib/cluster/placement/hash.ts'
 import { buildTable, type PartitionTable, type Placed } from '../../lib/cluster/placement/partition-table.ts'
+import { endless } from '../support/endless.ts'
 import {
   anySalt,
   compareRows,
@@ -104,7 +105,7 @@ it('makes the same table from the one before as from nothing', { tags: ['long'] 
 
 it('makes the first backup primary, unless a remaining member at the site of the primary outscores it', () => {
   fc.assert(
-    fc.property(someMembers(2), fc.infiniteStream(fc.boolean()), anySalt, (members, coins, salt) => {
+    fc.property(someMembers(2), endless(fc.boolean()), anySalt, (members, coins, salt) => {
       const remaining = members.slice(1).filter(() => coins.next().value)
       const byScore = scoreboard(members, salt)
       fc.pre(hasSameSites(members, remaining))
@@ -125,7 +126,7 @@ it('makes the first backup primary if the whole site of the primary departs, or 
   tags: ['long']
 }, () => {
   fc.assert(
-    fc.property(someMembers(2), fc.infiniteStream(fc.boolean()), anySalt, (members, coins, salt) => {
+    fc.property(someMembers(2), endless(fc.boolean()), anySalt, (members, coins, salt) => {
       const siteOf = sitesOf(members)
       const site = siteOf(members[0] as Placed)
       const atOtherSites = members.filter(member => siteOf(member) !== site)

@@ -1,5 +1,5 @@
 /** The placement rule in its simplest form, and random members to test it with. */
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { hash64, PARTITIONS, type Salt, saltOf } from '../../lib/cluster/placement/hash.ts'
 import type { PartitionTable, Placed } from '../../lib/cluster/placement/partition-table.ts'
 import { drawOf, weigh } from '../../lib/cluster/placement/rendezvous.ts'

@@ -1,7 +1,8 @@
 /** The partition table follows the placement rule, and depends only on the members. */
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { expect, it } from 'vitest'
 import { buildTable } from '../../lib/cluster/placement/partition-table.ts'
+import { endless } from '../support/endless.ts'
 import { anySalt, compareRows, manyMembers, rowByRule, scoreboard, someMembers } from './placement-rule.ts'
 
 const RUNS = { numRuns: 12 }
@@ -27,7 +28,7 @@ it('gives each rank to the highest score at a site without a copy, or else to th
 
 it('makes the same table, whatever the order of the members', () => {
   fc.assert(
-    fc.property(someMembers(0), anySalt, fc.infiniteStream(fc.nat()), (members, salt, dice) => {
+    fc.property(someMembers(0), anySalt, endless(fc.nat()), (members, salt, dice) => {
       const shuffled = members.map(member => ({ member: { ...member }, at: dice.next().value as number }))
       const reordered = shuffled.sort((a, b) => a.at - b.at).map(({ member }) => member)
       const table = buildTable(members, salt, 3)

@@ -2,7 +2,7 @@
  * Compares the store with a simple model: a map of all records. The store may have fewer records, because it evicts
  * some. All others must be the same.
  */
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { Stats } from '../../lib/base/observe/stats.ts'
 import { seededRandom } from '../../lib/sim/world.ts'

@@ -82,7 +82,7 @@ function commandRows(): string[] {
 /** The lines between the one that contains `opening` and the next line that is only a closing brace. */
 function bodyOf(file: string, opening: string): string {
   const source = readFileSync(join(LIB, file), 'utf8')
-  const body = new RegExp(`^(?:export )?${escaped(opening)}(?!\\w)[^\\n]*\\n([\\s\\S]*?)^\\}`, 'm')
+  const body = new RegExp(`^(?:export )?${RegExp.escape(opening)}(?!\\w)[^\\n]*\\n([\\s\\S]*?)^\\}`, 'm')
   const found = body.exec(source)?.[1]
   if (found === undefined) throw new Error(`There is no '${opening}' in ${file}.`)
   return found
@@ -97,8 +97,4 @@ function documented(body: string): { readonly name: string; readonly doc: string
 function lineOf(comment: string): string {
   const text = comment.replace(/\s*\n\s*\*? ?(?=- )/g, '<br>').replace(/\s*\n\s*\* ?/g, ' ')
   return text.replace(/\s+/g, ' ').trim().replaceAll('|', '\\|')
-}
-
-function escaped(text: string): string {
-  return text.replace(/[.*+?^${}()|[\]\\]/g, '\\$&')
 }

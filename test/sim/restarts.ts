@@ -256,7 +256,7 @@ class RestartHistory implements History {
     await t.until<unknown>(EMPTYINGS[emptiedBy](emptied()))
     // The tombstones expire during the deploy, or before it.
     await t.run(this.#pick([25_000, 120_000]))
-    for (const rest = [...others]; rest.length > 0; ) {
+    for (const rest = [...others]; rest.length > 0;) {
       const group = rest.splice(0, this.#pick([1, 2]))
       const isKilled = group.length <= this.#knobs.backups && this.#random.float() < 0.5
       if (!isKilled) await t.until(Promise.all(group.map(index => (t.meshes[index] as Mesh).leave())))

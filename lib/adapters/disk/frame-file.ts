@@ -71,7 +71,7 @@ export class FrameFile {
 
 /**
  * Syncs a file. Yarn's Plug'n'Play replaces file handles with its own, which cannot sync, so there the descriptor is
- * used. It is not used elsewhere, because the permission model of Node 20 forbids that.
+ * used. Everywhere else the handle is, because it knows whether the file is still open.
  */
 export function syncHandle(handle: FileHandle, method: 'sync' | 'datasync'): Promise<void> {
   return process.versions.pnp === undefined ? handle[method]() : promisify(fsync)(handle.fd)

@@ -33,7 +33,7 @@ export class PieceQueue {
   }
 
   push(part: Uint8Array): void {
-    for (let done = 0; done < part.length; ) {
+    for (let done = 0; done < part.length;) {
       const used = this.#bytes % this.#bytesPerPiece
       if (used === 0) this.#pieces.push(pieceMemory.take(PIECE_BYTES))
       const count = Math.min(part.length - done, this.#bytesPerPiece - used)

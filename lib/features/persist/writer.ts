@@ -174,7 +174,7 @@ export class DiskWriter {
 
   async #write(): Promise<void> {
     const { clock, disk, orphanedFiles } = this.#deps
-    for (let pauseMs = 0, isLast = false; !isLast; ) {
+    for (let pauseMs = 0, isLast = false; !isLast;) {
       // This runs on a full disk too, because it may make room there.
       void orphanedFiles.sweepIfDue()
       const ms = this.#state === 'broken' && this.#lateCalls.length === 0 ? RETRY_MS : pauseMs
@@ -188,7 +188,7 @@ export class DiskWriter {
         pauseMs = await this.#writeNext(isLast)
         if (isLast) await disk.close()
       } catch (error) {
-        // In the last round, `broke` must close the file. Node 26 throws if it collects an open file as garbage.
+        // In the last round, `broke` must close the file. Node throws if it collects an open file as garbage.
         if (error instanceof FilesTaken && !isLast) this.#state = 'taken'
         else this.broke(error)
       }

@@ -21,13 +21,7 @@ export interface Terms {
 export type CommandArguments = readonly Buffer[]
 /** A string is a status, like `OK`, or a score. Parts of a value are bytes. */
 export type CommandReply =
-  | number
-  | string
-  | Buffer
-  | null
-  | readonly CommandReply[]
-  | ReadonlySet<Buffer>
-  | ReadonlyMap<Buffer, Buffer>
+  number | string | Buffer | null | readonly CommandReply[] | ReadonlySet<Buffer> | ReadonlyMap<Buffer, Buffer>
 
 /** How long the value lives. `kept`: as long as before. `new`: the TTL of the cache. A number is a time like `now`. */
 export type Lifetime = 'kept' | 'new' | number

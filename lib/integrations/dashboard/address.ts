@@ -44,8 +44,8 @@ export class TerminalLine {
     if (!this.#isDone) subscribe(LISTENING, this.#onListening)
   }
 
-  note(server: Listener | undefined, mountedAt?: string): void {
-    if (this.#isDone || server === undefined || originOf(server) === undefined) return
+  note(server: Listener | null | undefined, mountedAt?: string): void {
+    if (this.#isDone || !server || originOf(server) === undefined) return
     this.skip()
     void this.#lineFor(server, mountedAt).then(line => process.stderr.write(`${line}\n`))
   }

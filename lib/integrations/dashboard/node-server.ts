@@ -28,7 +28,7 @@ function send({ status, headers, body }: Response, request: IncomingMessage, res
   // A closing server waits for keep-alive connections, so an event stream must close its connection when it ends.
   if (request.httpVersionMajor === 1 && isEndless(headers)) response.setHeader('connection', 'close')
   response.writeHead(status)
-  // In Node 24, `pipeline` throws if the visitor has already disconnected, and later errors of the body go unhandled.
+  // `pipeline` throws if the visitor has already disconnected, and later errors of the body go unhandled.
   // With HTTP/2, only the socket shows the disconnect.
   if (body === null || request.method === 'HEAD' || response.destroyed || request.socket.destroyed) {
     void body?.cancel()

@@ -26,7 +26,7 @@ export interface Connection {
   /** The IP address of the client. */
   readonly remoteAddress?: string | undefined
   /** Node sets it on each socket that a server has accepted. */
-  readonly server?: Pick<Server, 'listening' | 'address'> | undefined
+  readonly server?: Pick<Server, 'listening' | 'address'> | null | undefined
 }
 
 export interface HttpRequest {

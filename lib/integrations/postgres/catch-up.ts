@@ -43,15 +43,12 @@ export class CatchUp {
   /** Resolves to false if the reader has not confirmed in time. */
   async wait(timeoutMs: number): Promise<boolean> {
     if (this.#waiters.size >= WAITERS_MAX) throw overloaded()
-    let waiter!: Waiter
-    const result = new Promise<boolean>((resolve, reject) => {
-      waiter = { resolve, reject }
-    })
+    const waiter = Promise.withResolvers<boolean>()
     const timer = setTimeout(() => waiter.resolve(false), timeoutMs)
     this.#waiters.add(waiter)
     if (!this.#isRequesting) void this.#requestForAll()
     try {
-      return await result
+      return await waiter.promise
     } finally {
       clearTimeout(timer)
       this.#waiters.delete(waiter)

@@ -50,7 +50,7 @@ export function hello(session: Session, [, version, ...options]: Request): Reply
       : integerOf(version, 'ERR Protocol version is not an integer or out of range')
   if (wanted !== 2 && wanted !== 3) throw new Refusal('NOPROTO unsupported protocol version')
   let name: Buffer | undefined
-  for (let i = 0; i < options.length; ) {
+  for (let i = 0; i < options.length;) {
     const word = wordOf(options[i])
     const size = HELLO_OPTION_WORDS.get(word) ?? Number.POSITIVE_INFINITY
     if (i + size > options.length) throw new Refusal(`ERR Syntax error in HELLO option '${options[i]}'`)

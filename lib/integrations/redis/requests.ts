@@ -129,7 +129,7 @@ const WORD = /(?:"((?:\\[\s\S]|[^"\\])*)"|'((?:\\'|[^'])*)'|([^\t-\r "'][^\t-\r 
 /** The words of a line. Quotes keep blanks together. */
 function wordsOf(text: string): Buffer[] {
   const words: Buffer[] = []
-  for (WORD.lastIndex = text.search(/[^\t-\r ]|$/); WORD.lastIndex < text.length; ) {
+  for (WORD.lastIndex = text.search(/[^\t-\r ]|$/); WORD.lastIndex < text.length;) {
     const found = WORD.exec(text)
     if (found === null) throw broken('unbalanced quotes in request')
     const [, double, single, plain] = found

@@ -73,7 +73,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     this.#socket = socket
     this.#conversation = conversation
     this.#pipeline = new Pipeline(conversation, this)
-    socket.on('data', piece => {
+    socket.on('data', (piece: Buffer) => {
       if (this.#isEnding) return
       conversation.receive(piece)
       this.#hasNewBytes = true

@@ -34,7 +34,7 @@ const CLIENTS_MAX = 10_000
  * because a client that times out and reconnects would otherwise add commands without bound.
  */
 const DISCONNECTED_MAX = 256
-/** The value of `maxConnections` that refuses all clients. Node 20 treats 0 as no limit. */
+/** The value of `maxConnections` that refuses all clients. Deno treats 0 as no limit. */
 const NO_CLIENTS = -1
 /** Idle time before TCP keepalive probes begin. Without them, a dead machine would hold its connections for ever. */
 const KEEP_ALIVE_MS = 60_000

@@ -3,8 +3,7 @@ import { FarProxy } from '../far-proxy.ts'
 import { DelayLine } from './delay-line.ts'
 
 export type RouterOrder =
-  | { readonly do: 'open' | 'close'; readonly port: number }
-  | { readonly do: 'delay'; readonly oneWayMs: number }
+  { readonly do: 'open' | 'close'; readonly port: number } | { readonly do: 'delay'; readonly oneWayMs: number }
 
 const line = new DelayLine()
 /** By the port of the server behind it. */

@@ -24,13 +24,8 @@ const FILES_MAX = 270
 /** The entries for these packages import them. */
 const PEERS = ['@nestjs/cache-manager', '@nestjs/common', '@opentelemetry/api', 'socket.io-adapter']
 
-/** This Node, and the programs that CI names in the environment. */
-const NODES = [
-  { name: 'this Node', program: process.execPath },
-  { name: 'Node 20', program: process.env.NODE20 },
-  { name: 'Node 22', program: process.env.NODE22 },
-  { name: 'the newest Node', program: process.env.NODE_NEWEST }
-].filter(isThere)
+const NODE = { name: 'Node', program: process.execPath }
+/** CI names these programs in the environment. */
 const BUN = { name: 'Bun', program: process.env.BUN }
 const DENO = { name: 'Deno', program: process.env.DENO, args: ['run', '--allow-all'] }
 
@@ -38,7 +33,7 @@ beforeAll(() => consumer.install())
 
 afterAll(() => consumer.end())
 
-describe.each([...NODES, ...[BUN].filter(isThere)])('the installed package, on $name', ({ name, program }) => {
+describe.each([NODE, BUN].filter(isThere))('the installed package, on $name', ({ name, program }) => {
   it('can be imported, and works alone, with sockets and in the simulator', async () => {
     const version = await versionOf(program)
     const dir = join(consumer.dir, `members ${name}`)
@@ -66,10 +61,7 @@ describe.each([...NODES, ...[BUN].filter(isThere)])('the installed package, on $
     console.log(`required on ${version}: ${ran.output.trim()}`)
     expect(ran.code).toBe(0)
     expect(ran.output).toContain(JSON.stringify({ value: 'loaded lamp', same: true, testing: 'function' }))
-    // Node 20 and 22 may warn that `require` of ESM is experimental. No other warning is allowed.
-    expect(ran.output.split('\n').filter(line => /warning/i.test(line) && !/ExperimentalWarning/.test(line))).toEqual(
-      []
-    )
+    expect(ran.output).not.toMatch(/warning/i)
   })
 
   it.for(['import', 'require'])('runs Lua with %s, and starts the interpreter at the first script', async how => {
@@ -86,7 +78,7 @@ it.for([BUN, DENO])(
     mkdirSync(dir)
     const meet = ({ program, args = [] }: Runtime, own: string, other: string) =>
       run(program, [...args, 'meet.mjs', dir, own, other], { cwd: consumer.dir })
-    const ran = await Promise.all([meet(NODES[0] as Runtime, 'here', 'there'), meet(runtime, 'there', 'here')])
+    const ran = await Promise.all([meet(NODE, 'here', 'there'), meet(runtime, 'there', 'here')])
     console.log(`met ${await versionOf(runtime.program)}`)
     expect(ran).toEqual([
       { code: 0, output: 'here has read all values of there\n' },

@@ -16,7 +16,7 @@ import { admitDialer, dialMember, GREETING_BYTES, greetingWith } from '../../../
 import { HEAD_BYTES, PIECE_BYTES_MAX, writeHead } from '../../../lib/adapters/libp2p/muxer.ts'
 import { meshKeys } from '../../../lib/adapters/mesh-keys.ts'
 import * as attacker from '../../conformance/attacker.ts'
-import { NODE, OTHER_NODES, OTHER_RUNTIMES, RuntimeProcess } from './runtime-process.ts'
+import { NODE, OTHER_RUNTIMES, RuntimeProcess } from './runtime-process.ts'
 import type { VictimCalls } from './victim.ts'
 
 const keys = await meshKeys('shop', ['secret'])
@@ -44,7 +44,7 @@ async function isFloodStopped(socket: Socket, chunk = Buffer.alloc(65_536, 0xff)
   return false
 }
 
-describe.each([NODE, ...OTHER_NODES, ...OTHER_RUNTIMES])('$name', ({ command }) => {
+describe.each([NODE, ...OTHER_RUNTIMES])('$name', ({ command }) => {
   let victim: RuntimeProcess<VictimCalls>
   let place: attacker.Place
 

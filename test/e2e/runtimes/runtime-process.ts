@@ -25,10 +25,6 @@ export const OTHER_RUNTIMES = [
   ...installed('Bun', process.env.BUN),
   ...installed('Deno', process.env.DENO, 'run', '--allow-all')
 ]
-export const OTHER_NODES = [
-  ...installed('Node 20', process.env.NODE20),
-  ...installed('the newest Node', process.env.NODE_NEWEST)
-]
 
 export class RuntimeProcess<C extends Calls> {
   readonly exited: Promise<unknown>

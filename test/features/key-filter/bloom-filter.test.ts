@@ -1,5 +1,5 @@
 /** The key filter never denies a key that was added, whatever was filled or joined meanwhile. */
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { PARTITIONS } from '../../../lib/cluster/placement/hash.ts'
 import {

@@ -1,3 +1,4 @@
+import { AsyncLocalStorage } from 'node:async_hooks'
 import { describe, expect, it, vi } from 'vitest'
 import type { LoadingCache } from '../../../lib/api/cache.ts'
 import type { CacheOptions, WriteBehindOptions } from '../../../lib/api/cache-options.ts'
@@ -6,7 +7,6 @@ import { WriteHandler } from '../../../lib/cache/primary/write-handler.ts'
 import { FencingTokens } from '../../../lib/features/origin-writes/fencing-tokens.ts'
 import { WriteBehind } from '../../../lib/features/origin-writes/write-behind.ts'
 import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
-import { asyncContext } from '../../support/async-context.ts'
 import { keysHeldBy } from '../../support/copied.ts'
 import { Rows } from '../../support/rows.ts'
 import {
@@ -88,7 +88,7 @@ describe('write-behind', () => {
   })
 
   it('calls the writer outside the async context of the write, with rising versions', async () => {
-    const requests = asyncContext()
+    const requests = new AsyncLocalStorage<string>()
     const seen: unknown[] = []
     const { t } = await startMesh(3002, {
       writer: (_key, _value, { version }) => void seen.push(requests.getStore(), version)
@@ -104,7 +104,7 @@ describe('write-behind', () => {
   })
 
   it('calls the writer outside the async context of a read that waits for it', async () => {
-    const requests = asyncContext()
+    const requests = new AsyncLocalStorage<string>()
     const seen: unknown[] = []
     const { t } = await startMesh(3007, { writer: () => void seen.push(requests.getStore()) })
     const key = keyOf(t, 1)

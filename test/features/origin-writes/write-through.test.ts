@@ -1,3 +1,4 @@
+import { AsyncLocalStorage } from 'node:async_hooks'
 import { describe, expect, it, vi } from 'vitest'
 import type { Cache } from '../../../lib/api/cache.ts'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
@@ -7,7 +8,6 @@ import { ReadCoalescer } from '../../../lib/cache/client/read-coalescer.ts'
 import { WriteClient } from '../../../lib/cache/client/write.ts'
 import { FencingTokens } from '../../../lib/features/origin-writes/fencing-tokens.ts'
 import type { Cluster } from '../../../lib/testing.ts'
-import { asyncContext } from '../../support/async-context.ts'
 import { loseLinksTo } from '../../support/copied.ts'
 import { Rows } from '../../support/rows.ts'
 import {
@@ -171,7 +171,7 @@ describe('write-through', () => {
   })
 
   it('calls the writer in the async context of the write', async () => {
-    const requests = asyncContext()
+    const requests = new AsyncLocalStorage<string>()
     const seen: unknown[] = []
     const { t } = await startMesh(2003, { writer: () => void seen.push(requests.getStore()) })
     const key = keyOf(t, 0)

@@ -1,10 +1,10 @@
 /** Topics: each listening member gets each message once. A faulty listener or publisher does not harm the others. */
+import { AsyncLocalStorage } from 'node:async_hooks'
 import { describe, expect, it, vi } from 'vitest'
 import type { Member } from '../../../lib/api/member.ts'
 import { LISTENED_MAX, TOPIC_MESSAGE_BYTES_MAX } from '../../../lib/cluster/rpc/topic-messages.ts'
 import type { LocalMember } from '../../../lib/member/local-member.ts'
 import type { Cluster } from '../../../lib/testing.ts'
-import { asyncContext } from '../../support/async-context.ts'
 import { formed, mesh, times } from '../../support/scenario.ts'
 
 interface Price {
@@ -146,7 +146,7 @@ describe('a publisher', () => {
 
   it('hears itself in a mesh of one, outside the async context of the call', async () => {
     const t = await formed(1, { seed: 7012 })
-    const request = asyncContext()
+    const request = new AsyncLocalStorage<string>()
     const received: unknown[] = []
     topic(t, 0).subscribe((message, { self }) => received.push([message, self, request.getStore()]))
     await request.run('ada', () => {

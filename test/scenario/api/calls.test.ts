@@ -1,9 +1,9 @@
+import { AsyncLocalStorage } from 'node:async_hooks'
 import { getEventListeners } from 'node:events'
 import { describe, expect, it } from 'vitest'
 import { isMeshError, PartialError } from '../../../lib/base/errors.ts'
 import type { LoadContext } from '../../../lib/cluster/topology/cache-definition.ts'
 import { type Cluster, cluster } from '../../../lib/testing.ts'
-import { asyncContext } from '../../support/async-context.ts'
 import { errorOf, formed, keyOf, keysOf, mesh, products, times, watch, withProducts } from '../../support/scenario.ts'
 
 /** Starts three members with a loader that takes 1 s, and collects its contexts. */
@@ -41,7 +41,7 @@ describe('`has` and reads with `load: false`', () => {
 
 it('a loader of `getOrSet` runs in the async context of its caller, whichever member is the primary', async () => {
   const t = await withProducts(3, 605)
-  const requests = asyncContext()
+  const requests = new AsyncLocalStorage<string>()
   for (const primary of [0, 1, 2]) {
     const read = requests.run(`request ${primary}`, () =>
       products<string | undefined>(t, 0).getOrSet(keyOf(t, primary), () => requests.getStore())
@@ -52,7 +52,7 @@ it('a loader of `getOrSet` runs in the async context of its caller, whichever me
 
 it('a loader of `getOrSet` keeps the async context of its caller if the primary crashes', async () => {
   const t = await withProducts(3, 605)
-  const requests = asyncContext()
+  const requests = new AsyncLocalStorage<string>()
   const key = keyOf(t, 1)
   const read = requests.run('own', () => products<string | undefined>(t, 0).getOrSet(key, () => requests.getStore()))
   t.crash(1)

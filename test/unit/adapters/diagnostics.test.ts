@@ -1,8 +1,8 @@
+import { AsyncLocalStorage } from 'node:async_hooks'
 import { tracingChannel } from 'node:diagnostics_channel'
 import { afterEach, describe, expect, it, onTestFinished } from 'vitest'
 import { nodeTracing } from '../../../lib/adapters/diagnostics.ts'
 import type { TraceContext, Within } from '../../../lib/base/ports/tracing.ts'
-import { asyncContext } from '../../support/async-context.ts'
 import { keyOf, products, withProducts } from '../../support/scenario.ts'
 
 const EVENTS = ['start', 'end', 'asyncStart', 'asyncEnd', 'error'] as const
@@ -54,7 +54,7 @@ describe('a tracing channel', () => {
   })
 
   it('runs the work in the context that a listener has chosen', async () => {
-    const spans = asyncContext()
+    const spans = new AsyncLocalStorage<string>()
     const within: Within = work => spans.run('span', work)
     listen(context => {
       context.within = within

@@ -1,5 +1,5 @@
 import { deepStrictEqual, strictEqual } from 'node:assert'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { BlockMap } from '../../../lib/base/block-map.ts'
 import { SequenceMap } from '../../../lib/base/sequence-map.ts'

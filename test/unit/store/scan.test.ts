@@ -31,7 +31,7 @@ function filled(): Store {
 /** The records of partition 3 that a follower lacks, page by page. */
 function changesOf(store: Store, rank = 0, after = 0, below = 0, bytesMax = 300): PositionedRecord[] {
   const changes: PositionedRecord[] = []
-  for (let isComplete = false; !isComplete; ) {
+  for (let isComplete = false; !isComplete;) {
     const from = changes.at(-1)?.position ?? 0
     const page = store.changesIn({ partition: 3, rank, after, below, from }, bytesMax)
     expect(page.changes.length).toBeLessThanOrEqual(2)

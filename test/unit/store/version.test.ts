@@ -1,4 +1,4 @@
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { CLOCK_LEAD_MS_MAX, MeshClock, parseVersion, versionText } from '../../../lib/store/version.ts'
 import { ManualClock } from '../cluster/rpc/manual-clock.ts'

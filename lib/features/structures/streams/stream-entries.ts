@@ -61,7 +61,7 @@ export function idOf(entry: Uint8Array): StreamId {
 export function fieldsOf(entry: Uint8Array): Buffer[] {
   const bytes = bufferOf(entry)
   const fields: Buffer[] = []
-  for (let at = ID_BYTES; at < bytes.length; ) {
+  for (let at = ID_BYTES; at < bytes.length;) {
     const start = at + LENGTH_BYTES
     at = start + bytes.readUInt32BE(at)
     fields.push(bytes.subarray(start, at))

@@ -275,7 +275,7 @@ function countIn(options: CommandArguments): number | undefined {
 /** The requested number of entries, as ids with their fields. It returns fewer if they would not fit into one reply. */
 function repliesFrom(stream: Stream, first: number, step: 1 | -1, count: number): CommandReply[] {
   const replies: CommandReply[] = []
-  for (let parts = 0; replies.length < count && parts < REPLY_PARTS_MAX; ) {
+  for (let parts = 0; replies.length < count && parts < REPLY_PARTS_MAX;) {
     const entry = stream.at(first + step * replies.length)
     const fields = fieldsOf(entry)
     parts += fields.length

@@ -15,12 +15,7 @@ const MESSAGE_BYTES_MAX = 4_096
 
 /** A value of Lua, in a form that goes from one thread to another. A list ends before its first nil. */
 export type LuaValue =
-  | null
-  | number
-  | Uint8Array
-  | { readonly ok: string }
-  | { readonly err: string }
-  | readonly LuaValue[]
+  null | number | Uint8Array | { readonly ok: string } | { readonly err: string } | readonly LuaValue[]
 
 export interface LuaScript {
   readonly source: Uint8Array

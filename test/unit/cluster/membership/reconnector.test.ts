@@ -100,7 +100,7 @@ describe('a dial', () => {
     t.dialFailed('z', { isRefused: true })
     const dialsIn = (ms: number): number => {
       let dials = 0
-      for (const untilMs = t.nowMs + ms; t.nowMs < untilMs; ) {
+      for (const untilMs = t.nowMs + ms; t.nowMs < untilMs;) {
         for (const peer of dialled(t.pass(200))) {
           dials++
           t.dialFailed(peer)

@@ -122,7 +122,7 @@ export class TestMember {
   /** Passes time in ticks of 200 ms, like the driver. Returns all effects. */
   pass(ms: number, also: () => Effect[] = () => []): Effect[] {
     const effects: Effect[] = []
-    for (const untilMs = this.nowMs + ms; this.nowMs < untilMs; ) {
+    for (const untilMs = this.nowMs + ms; this.nowMs < untilMs;) {
       this.nowMs += 200
       effects.push(...also(), ...this.tick())
     }
