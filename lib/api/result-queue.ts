@@ -1,5 +1,5 @@
 /**
- * Delivers the results of calls a few milliseconds at a time, while the event loop lags (requests.md Q12).
+ * Delivers the results of calls a few milliseconds at a time, while the event loop lags (`call-pacer.ts`).
  *
  * An overloaded server renders the pages of all its connections in one turn, and each message of a peer waits for that.
  * The work of an application follows its cache calls, so holding their results back spreads it over many short turns.

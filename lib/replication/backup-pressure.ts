@@ -1,11 +1,16 @@
 /**
- * Makes a primary evict values on behalf of a backup that is nearly full (replication.md P7).
+ * Makes a primary evict values on behalf of a backup that is nearly full.
  *
  * A member evicts only its own values, never single copies. If a backup fills up before its primaries do, their copies
  * displace its own values, and in the end it has to drop whole partitions, with the copies of all caches. That happens
  * easily: with three processes on two hosts, or with two of which one holds a few more bytes.
  *
  *   a batch ─▶ the backup replies that it is nearly full of copies ─▶ the primary evicts more than it has sent
+ *
+ * The mesh thus gives up capacity before it gives up backups, because an application relies on those, most of all for a
+ * small cache such as sessions. Three processes on two hosts hold half as many values as they could with missing
+ * backups. The backup cannot drop only the copies of its largest cache, because each takeover and merge would have to
+ * know which caches a log lacks.
  */
 import type { PeerId } from '../base/ports/transport.ts'
 import type { Context } from '../cluster/topology/context.ts'

@@ -1,6 +1,6 @@
 /**
- * Again and again, all links carry less than the members want to send (requests.md Q9). So frames come seconds late, and a
- * small one may overtake a large one by as much. Other faults begin and end meanwhile.
+ * Again and again, all links carry less than the members want to send (`cluster/rpc/client.ts`). So frames come seconds
+ * late, and a small one may overtake a large one by as much. Other faults begin and end meanwhile.
  */
 import type { Random } from '../../lib/base/ports/runtime.ts'
 import type { Cluster } from '../../lib/testing.ts'

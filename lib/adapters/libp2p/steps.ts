@@ -1,4 +1,14 @@
-/** Waits for the steps of a handshake, each with a deadline of its own (membership.md M11). */
+/**
+ * Waits for the steps of a handshake, each with a deadline of its own.
+ *
+ * A dial must fail quickly at a dead address, and still succeed on a congested path, where a round trip can take a
+ * second. One deadline cannot do both: with 3 s for the whole dial, a link on such a path never came back, and a longer
+ * one would apply to every dead address too. The number of steps is fixed, so their deadlines still bound the dial,
+ * even if an address answers slowly and then falls silent.
+ *
+ * The failure detector does not wait for a slow dial. The peer may be declared dead before its link is up, and then
+ * refutes that (membership.md M5).
+ */
 import type { Duplex } from 'node:stream'
 import { clearTimeout, setTimeout } from 'node:timers'
 import { NO_BYTES } from '../../base/bytes.ts'

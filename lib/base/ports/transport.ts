@@ -78,7 +78,7 @@ export type Lane = 'data' | 'bulk'
 /** The largest frame that may be sent, in bytes. */
 export const FRAME_BYTES_MAX = 16 * 1024 * 1024
 
-/** The timeout for each step of a dial, at both ends (membership.md M11). */
+/** The timeout for each step of a dial, at both ends (`adapters/libp2p/steps.ts`). */
 export const DIAL_STEP_MS_MAX = 3_000
 
 /**

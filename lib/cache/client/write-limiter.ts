@@ -1,6 +1,8 @@
 /**
  * Backpressure for writes: limits the writes in flight to each primary to a window. Further writes wait here in order,
- * so that a burst slows down instead of failing (requests.md Q11).
+ * so that a burst slows down instead of failing. A read that finds no capacity retries after a pause, but the writes of
+ * one key would change their order that way. Smaller batches for `setMany` were slower, and do not help a
+ * `Promise.all`.
  *
  *   write ─▶ its window has capacity, and no queue ─▶ in flight ─▶ it completes, and the oldest waiting write starts
  *         └▶ otherwise it waits ─▶ the queue is full, or the wait times out ─▶ refused
@@ -11,6 +13,11 @@
  *   A `set` waits for A ─ A crashes ─ a `delete` finds the window of B empty, and is applied ─ the `set` starts.
  *
  * Local writes, whose primary is this member, have a window too if they wait for backups. It limits only their number.
+ *
+ * A write gets its id and begins its TTL only when it starts, so a refused one has had no effect. A read or a clear may
+ * overtake a waiting write. A write never waits if the origin already has its change (loads.md F7), because a refusal
+ * would leave the old value in the cache. For the same reason, an overloaded process does not refuse a `deleteMany`
+ * early, although it may then be applied and fail with `ERR_MESH_BACKUPS`.
  */
 import { inThisContext } from '../../base/async.ts'
 import { recordName } from '../../base/bytes.ts'

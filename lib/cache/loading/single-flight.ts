@@ -69,7 +69,7 @@ export class PendingLoad {
    * its loader.
    */
   lastWaiter: Waiter | undefined
-  /** The member in which the first attempt has failed. Undefined unless this is the second attempt (loads.md F6). */
+  /** The member in which the first attempt has failed. Undefined unless this is the second attempt (`backoff.ts`). */
   firstFailedAt: PeerId | undefined
   /** Cancels whatever the load is waiting for: the lease timer, the loader or another region. */
   stop: () => void = doNothing

@@ -7,10 +7,12 @@
  *                          └─ no ─▶ it gets one, if its partition was read more often than the key of the lightest one
  *
  * A key can be busy only if its partition is, and few partitions are. Most reads therefore cost one addition, and hash
- * no string. A counter never overestimates the reads, so there are no false positives.
+ * no string, which would cost more than the rest of the primary's work. A counter never overestimates the reads, so
+ * there are no false positives.
  *
  * A key becomes hot at `HOT_PER_SECOND` reads, if that is also `HOT_TIMES` the mean of all keys. To avoid flapping, it
- * stays hot until its rate falls below half of that threshold.
+ * stays hot until its rate falls below half of that threshold. These limits are not options, because nobody could
+ * choose good values.
  *
  * Reads of near copies count too. Their holders report them once in each window (`near-read-reporter.ts`).
  *
@@ -19,6 +21,10 @@
  * key could be hot in a cache with three keys.
  *
  * The 64 counters are not guaranteed to belong to the 64 most read keys, but a key far above the rest has one.
+ *
+ * Backups do not share the reads of a hot key. Near copies take more reads off the primary, and are never stale,
+ * whereas a backup may lag without a limit if writes do not wait for it. So with `near: false`, the primary serves all
+ * reads.
  */
 
 import { decodeKey, type Key } from '../../base/codec/keys.ts'

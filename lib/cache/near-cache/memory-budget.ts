@@ -1,5 +1,5 @@
 /**
- * Divides the option `memory` between the store and the near cache (near-cache.md N6).
+ * Divides the option `memory` between the store and the near cache.
  *
  *     │◀──────────────────────────── memory ────────────────────────────▶│
  *     │ values and backups ─▶       ◀─ near copies │ table of holders    │
@@ -8,6 +8,9 @@
  * The store has priority, and never evicts to make room for the near cache. The near cache gets the *spare* memory,
  * which is whatever the store does not use, and shrinks as the store grows. The reserve ensures that a member with a
  * full store still has near copies.
+ *
+ * The reserve is fixed, even if all caches have `near: false`. If the store could borrow it, a burst of reads would
+ * evict stored values, such as sessions and locks, that exist nowhere else.
  */
 import { Signal } from '../../base/signal.ts'
 import type { Store } from '../../store/store.ts'

@@ -101,7 +101,7 @@ export interface ChangeRules {
   readonly queue?: ChangeQueue
 }
 
-/** Defers changes from other members to a later turn (requests.md Q10). */
+/** Defers changes from other members to a later turn (`features/structures/command-queue.ts`). */
 export interface ChangeQueue {
   mustWait(peer: PeerId, change: Change): boolean
   /** False if the queue is full. */

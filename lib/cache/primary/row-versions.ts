@@ -1,6 +1,6 @@
 /**
- * Deduplicates invalidations by remembering the highest row version for which each key was invalidated (deletes.md T7).
- * One change of a row then drops the value once, even if it is reported repeatedly or out of order:
+ * Deduplicates invalidations by remembering the highest row version for which each key was invalidated. One change of a
+ * row then drops the value once, even if it is reported repeatedly or out of order:
  *
  *   1. the row is at 5 ─ invalidate 5: the value is dropped ─ a read loads row 5 ─ invalidate 5 again: nothing is done.
  *   2. the row is at 6 ─ invalidate 6: the value is dropped ─ a read loads row 6 ─ invalidate 5, late: nothing is done.
@@ -14,6 +14,9 @@
  * - A record of the key arrives from another member. It may come from an older row.
  * - The cache is cleared.
  * - There are too many row versions, or `tombstoneTtl` has passed.
+ *
+ * A row version is a whole number or a position in a log, because a wrong order would leave an outdated value in the
+ * cache unnoticed. Arbitrary strings may sort wrongly, as `v9` and `v10` do, and two changes may share a date.
  */
 import { LRUCache } from 'lru-cache'
 import { recordName } from '../../base/bytes.ts'

@@ -51,7 +51,7 @@ export const CHANGE_LAYOUTS = {
   /**
    * `soft`: the value becomes stale, and is deleted only if it has no stale window. `row`: the row version at the
    * origin, or an empty string. A row version that is not above all earlier ones makes the change a no-op
-   * (deletes.md T7).
+   * (`cache/primary/row-versions.ts`).
    */
   remove: { ...name, soft: flag, row: text(ROW_DIGITS_MAX, 'row version'), ...backupFields, ...origin },
   compareAndSet: {

@@ -8,7 +8,7 @@ import { count, listOf, name, namespaceText, oneOf, peerText, real } from './fie
 export const LOST_MAX = 1_024
 
 export const ORIGIN_LAYOUTS = {
-  /** Requests a permit to call the origin once, from the coordinator of the cache (loads.md F9). */
+  /** Requests a permit to call the origin once, from the coordinator of the cache (`cache/origin-limit/permits.ts`). */
   askPermit: {
     namespace: namespaceText,
     /** Options of the cache, because the coordinator may not have declared it. */

@@ -1,5 +1,6 @@
 /**
- * Queues heavy commands from other members at their primary, to spread them over several turns (requests.md Q10).
+ * Queues heavy commands from other members at their primary, to spread them over several turns. A command is *heavy* if
+ * its value is large, or if it can turn a small value into a large value or a large reply.
  *
  * A request may bring hundreds of commands, and each may decode or return a large value. In one turn they would stop
  * this process for seconds, and their replies would not fit into the link.
@@ -10,6 +11,8 @@
  *            └─ otherwise ─▶ at once
  *
  * Work is measured in bytes and not in time, so commands are queued only in a burst, however slow the machine is.
+ *
+ * A `get` or a `clear` never queues, so it may overtake a command that its caller has not awaited.
  */
 
 import { recordName } from '../../base/bytes.ts'

@@ -19,8 +19,8 @@ import * as streams from './streams/streams.ts'
 import * as strings from './strings.ts'
 
 /**
- * - `enlarges`: the command can turn a small value into a large value or a large reply (requests.md Q10).
- * - `readsOrWrites`: it may return a large value and change nothing, but write in a second run (requests.md Q10).
+ * - `enlarges`: the command can turn a small value into a large value or a large reply (`command-queue.ts`).
+ * - `readsOrWrites`: it may return a large value and change nothing, but write in a second run.
  * - `readsTime`, `readsType`: it suits a cache with `writer` or `tags`. The time needs no decoding, so any `codec`
  *   suits.
  */

@@ -1,4 +1,4 @@
-/** Many commands on large values of another member (requests.md Q10). */
+/** Many commands on large values of another member (`command-queue.ts`). */
 import { afterEach, expect, it, vi } from 'vitest'
 import { CommandRunner } from '../../../lib/features/structures/command-runner.ts'
 import { DedupTable } from '../../../lib/replication/dedup-table.ts'

@@ -1,4 +1,4 @@
-/** Void near copies answer again once their primary has compared their versions (near-cache.md N7). */
+/** Void near copies answer again once their primary has compared their versions (near-cache.md N4). */
 import { describe, expect, it } from 'vitest'
 import type { Cache } from '../../../lib/api/cache.ts'
 import type { LocalMember } from '../../../lib/member/local-member.ts'

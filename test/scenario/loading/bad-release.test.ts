@@ -1,4 +1,4 @@
-/** A process whose loader is broken, beside healthy ones (loads.md F6, F12). */
+/** A process whose loader is broken, beside healthy ones (loads.md F12, and `backoff.ts`). */
 import { describe, expect, it } from 'vitest'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
 import type { Cluster } from '../../../lib/testing.ts'

@@ -1,4 +1,4 @@
-/** Neither a loop of calls nor an overload makes the turns of the event loop long (requests.md Q12). */
+/** Neither a loop of calls nor an overload makes the turns of the event loop long (`call-pacer.ts`). */
 import { expect, it } from 'vitest'
 import type { Mesh } from '../../../lib/index.ts'
 import { type Process, World } from '../../../lib/sim/world.ts'

@@ -1,4 +1,4 @@
-/** A new process takes requests at once if the others were overloaded before it came (near-cache.md N7). */
+/** A new process takes requests at once if the others were overloaded before it came (`straggler-detector.ts`). */
 import { expect, it } from 'vitest'
 import { MembershipProtocol } from '../../../lib/cluster/membership/protocol.ts'
 import type { Cluster } from '../../../lib/testing.ts'

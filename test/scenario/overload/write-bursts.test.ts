@@ -1,4 +1,4 @@
-/** More writes at once than a link or a primary takes. They wait for capacity in order (requests.md Q11). */
+/** More writes at once than a link or a primary takes. They wait for capacity in order (`write-limiter.ts`). */
 import { expect, it } from 'vitest'
 import type { Cluster } from '../../../lib/testing.ts'
 import { keysHeldBy } from '../../support/copied.ts'

@@ -8,7 +8,7 @@ import { Newcomers } from './newcomers.ts'
 const TAKEOVER_MS = 3_000
 
 /**
- * A write that k backups have acknowledged outlives the loss of k members (R1). A later read returns that version or a
+ * A write that k backups have acknowledged outlives the loss of k members (P4). A later read returns that version or a
  * newer one, or nothing after a delete.
  *
  * Only `safe` and `copied` are judged, because their reads return versions. The number k is what the write waited for,
@@ -23,7 +23,7 @@ const TAKEOVER_MS = 3_000
  *
  * - All replicas may be lost with their members (`losses.ts`).
  * - A miss is right if the key may have been deleted or evicted.
- * - After a split that outlasts tombstones, the smaller side drops its records (T3).
+ * - After a split that outlasts tombstones, the smaller side drops its records (P7).
  * - A value without backups may be dropped if others were primary meanwhile (P6).
  */
 export function ackedWritesSurvive(

@@ -4,7 +4,7 @@ import { type Checker, type ClientCall, type MeshHistory, Violation } from './ch
 import { Newcomers } from './newcomers.ts'
 
 /**
- * Joins and leaves lose no acknowledged write, even without backups (R2, R5). A later read finds a value, wherever the
+ * Joins and leaves lose no acknowledged write, even without backups (P5, P6). A later read finds a value, wherever the
  * record is at that moment. Other checkers judge reads that fail. In the settled mesh, a read returns that version or a
  * newer one.
  *

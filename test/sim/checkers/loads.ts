@@ -5,7 +5,7 @@ import { type Wait, Waiters } from './waiters.ts'
 /** Members hear within this time that a caller has come or gone. The second value is for runs with lost frames. */
 const NOTICE_MS = 100
 const NOTICE_WITH_LOSSES_MS = 2_000
-/** The shortest rest of a key after a failed load (F6). */
+/** The shortest rest of a key after a failed load (`backoff.ts`). */
 const BACKOFF_MS = 100
 
 /** The promises about loads, apart from the single flight (`single-load.ts`). */
@@ -15,7 +15,7 @@ export function loadCheckers(history: MeshHistory, { loss }: Pick<Knobs, 'loss'>
 }
 
 /**
- * A load of the primary is aborted when its last waiter in the mesh has gone, and not before (F5).
+ * A load of the primary is aborted when its last waiter in the mesh has gone, and not before (`load-coordinator.ts`).
  *
  * This is judged in a stable view, and for callers whose request had time to arrive. Callers before and after a change
  * of the key wait for different loads. So do callers before and after a change of the primary.
@@ -103,8 +103,8 @@ function reportsFailuresOnce(history: MeshHistory, noticeMs: number): Checker {
 }
 
 /**
- * After a failed load, the key rests before the next one, apart from one second attempt in another member (F6). A member
- * may load earlier if it cannot know of the failure yet.
+ * After a failed load, the key rests before the next one, apart from one second attempt in another member. A member may
+ * load earlier if it cannot know of the failure yet.
  */
 function backsOff(history: MeshHistory): Checker {
   const waiters = new Waiters()

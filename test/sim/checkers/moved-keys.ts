@@ -4,7 +4,7 @@ import { type Checker, type MeshHistory, Violation } from './checker.ts'
 import { Newcomers } from './newcomers.ts'
 
 /**
- * A key that moves is taken from the member that has it, and not loaded again (C2). While members only join and leave,
+ * A key that moves is taken from the member that has it, and not loaded again (P3). While members only join and leave,
  * the origin is not asked for a stored key. A key counts as stored if it was read in a stable view and not deleted
  * since.
  */
