@@ -1,4 +1,4 @@
-/** `npm run bench -- production`: its delay, its reloads, its options, and one tiny run of the built package. */
+/** `npm run bench -- production`: its delay, its reloads, its rate, its options, and tiny runs of the built package. */
 import { execFile } from 'node:child_process'
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -8,9 +8,11 @@ import { describe, expect, it, onTestFinished } from 'vitest'
 import { POSTGRES_BIN } from '../e2e/postgres-server.ts'
 import { isInstalled } from './processes.ts'
 import { chartOf } from './production/chart.ts'
+import { utilizationOf } from './production/cores.ts'
 import { DelayLine } from './production/delay-line.ts'
-import { acrossRuns } from './production/figures.ts'
+import { acrossRuns, coldStartCases, type PhaseResult, saturationsOf } from './production/figures.ts'
 import { CONTENDERS } from './production/options.ts'
+import { chooseRate } from './production/rate.ts'
 import { VersionLedger } from './production/version-ledger.ts'
 
 describe('the delay line', () => {
@@ -45,6 +47,68 @@ describe('the version ledger', () => {
   })
 })
 
+describe('the utilization of the cores', () => {
+  const samplesOf = (idleMsBySecond: number[]) => idleMsBySecond.map((idleMs, s) => ({ atMs: 1_000 * s, idleMs }))
+
+  it('has the busiest two seconds as its peak', () => {
+    expect(utilizationOf(samplesOf([0, 1_000, 1_000, 1_500, 2_000]))).toEqual({ mean: 0.5, peak: 0.75 })
+  })
+
+  it('has its mean as the peak if the phase is shorter', () => {
+    expect(utilizationOf(samplesOf([0, 250]))).toEqual({ mean: 0.75, peak: 0.75 })
+  })
+})
+
+describe('the choice of the rate', () => {
+  async function choose(limitsPerS: Record<string, number>) {
+    const trials: string[] = []
+    const chosenPerS = await chooseRate(CONTENDERS, async (name, requestsPerS) => {
+      trials.push(`${name} ${requestsPerS}`)
+      return requestsPerS > (limitsPerS[name] ?? Infinity) ? 0.8 : 0.7
+    })
+    return { chosenPerS, trials }
+  }
+
+  it('takes the highest rate that all contenders pass, and tries none that has failed again', async () => {
+    expect(await choose({ cachemesh: 100, bentocache: 80 })).toEqual({
+      chosenPerS: 70,
+      trials: ['cachemesh 200', 'cachemesh 100', 'ioredis 100', 'bentocache 100', 'bentocache 70']
+    })
+  })
+
+  it('ends at the lowest rate if the cores are always busy', async () => {
+    expect((await choose({ cachemesh: 0 })).chosenPerS).toBe(25)
+  })
+})
+
+/** A result in which only cachemesh has run, for one round. */
+function ownResultOf(phase: 'warm' | 'cold', roundTripMs: number, cpuUs: number, peakPercent = 50): PhaseResult {
+  const figures = { 'page p50': [3], 'CPU µs': [cpuUs], '% busy': [40], '% peak': [peakPercent] }
+  const rows = [{ contender: 'cachemesh', figures }]
+  return { phase, roundTripMs, measured: { title: `${phase} ${roundTripMs}`, compared: 'page p50', rows } }
+}
+
+describe('a request in a new process', () => {
+  it('is compared with a warm one at the same round trip', () => {
+    const results = [ownResultOf('cold', 0.5, 9_000), ownResultOf('cold', 2, 8_000), ownResultOf('warm', 2, 2_000)]
+    expect(coldStartCases(results).map(({ rows }) => rows[0]?.figures)).toEqual([
+      { 'cold CPU µs': [8_000], 'warm CPU µs': [2_000], '% of usual load': [25] }
+    ])
+  })
+})
+
+describe('saturated cores', () => {
+  const reported = (peaksPercent: number[]) =>
+    acrossRuns(peaksPercent.map(peak => ownResultOf('cold', 2, 1, peak))).flatMap(each => saturationsOf(each.measured))
+
+  it('are reported from a peak of 90 %, even in a single run of several', () => {
+    expect(reported([60, 89, 60])).toEqual([])
+    expect(reported([60, 90, 60])).toEqual([
+      'cachemesh, cold 2: the cores were 90 % busy at the peak, and 40 % on average.'
+    ])
+  })
+})
+
 function resultOf(phase: 'warm' | 'cold', roundTripMs: number, oursMs: number[], redisMs: number[]) {
   const rows = [
     { contender: 'cachemesh', figures: { 'page p50': oursMs } },
@@ -72,12 +136,13 @@ describe('several runs', () => {
 
 describe('the chart', () => {
   it('draws the median of the rounds, on one linear scale for each phase', () => {
-    const svg = chartOf([
+    const results = [
       resultOf('cold', 0.5, [100], [25]),
       resultOf('cold', 2, [200], [50]),
       resultOf('warm', 0.5, [9, 0.5, 0.4], [2]),
       resultOf('warm', 2, [1], [8])
-    ])
+    ]
+    const svg = chartOf(results, 50)
     const bars = [...svg.matchAll(/class="bar \w+".* width="(\d+)".*\n.*>([\d.]+)</g)]
     const shown = bars.map(([, width, label]) => `${label} ms: ${width}`)
     const warm = ['0.50 ms: 12', '1.0 ms: 23', '2.0 ms: 46', '8.0 ms: 184']
@@ -85,7 +150,21 @@ describe('the chart', () => {
   })
 
   it('gives a single round trip the whole width', () => {
-    expect(chartOf([resultOf('cold', 0.5, [100], [25])])).toMatch(/class="bar ours".* width="424"/)
+    expect(chartOf([resultOf('cold', 0.5, [100], [25])], 50)).toMatch(/class="bar ours".* width="424"/)
+  })
+
+  it('states the rate and the CPU times, and explains only the phases that it shows', () => {
+    const svg = chartOf([ownResultOf('cold', 2, 12_000), ownResultOf('warm', 2, 1_500)], 70)
+    expect(svg).toContain('at 70 requests a second')
+    expect(svg).toContain('(new processes, round trip of 2 ms): cachemesh 12 ms.')
+    expect(svg).toContain('(warm, round trip of 2 ms): cachemesh 1.5 ms.')
+    expect(svg).not.toMatch(/Empty cache|saturated/)
+  })
+
+  it('marks the bars that were measured on saturated cores', () => {
+    const svg = chartOf([ownResultOf('cold', 2, 1, 95), ownResultOf('warm', 2, 1)], 70)
+    expect(svg.match(/>3\.0\*?</g)).toEqual(['>3.0<', '>3.0*<'])
+    expect(svg).toContain('* The cores were saturated')
   })
 })
 
@@ -110,7 +189,9 @@ describe('the command', { tags: ['long'] }, () => {
     })
   })
 
-  const SIZES = '--members 2 --keys 20 --rate 50 --warm 0 --rounds 1 --seconds 0.3 --settle 0 --rtt 2'.split(' ')
+  const SIZES = '--members 2 --keys 20 --requests 15 --warm 0 --rounds 1 --seconds 0.3 --settle 0 --rtt 2'.split(' ')
+
+  const RATE = ['--rate', '50']
 
   function temporaryFile(name: string): string {
     const directory = mkdtempSync(join(tmpdir(), 'production-'))
@@ -120,7 +201,8 @@ describe('the command', { tags: ['long'] }, () => {
 
   it.skipIf(!hasServers)('repeats the empty phase, in which the cache loads its keys again', async () => {
     const file = temporaryFile('figures.json')
-    await bench(...SIZES, ...'--only cachemesh --phases empty --keys 1 --writes 0 --runs 2 --json'.split(' '), file)
+    const options = '--only cachemesh --phases empty --keys 1 --writes 0 --runs 2'.split(' ')
+    await bench(...SIZES, ...RATE, ...options, '--json', file)
 
     const sections: { cases: Case[] }[] = JSON.parse(readFileSync(file, 'utf8')).sections
     const [first, second, summary] = sections.map(({ cases }) => cases[0]?.rows[0]) as [Row, Row, Row]
@@ -128,10 +210,21 @@ describe('the command', { tags: ['long'] }, () => {
     expect(summary.rounds['CPU µs']).toEqual([first.medians['CPU µs'], second.medians['CPU µs']])
   })
 
+  it.skipIf(!hasServers)('chooses a rate without --rate, and prints it', async () => {
+    const file = temporaryFile('figures.json')
+    const { stdout } = await bench(...SIZES, '--only', 'ioredis', '--phases', 'cold', '--json', file)
+
+    const { requestsPerS } = JSON.parse(readFileSync(file, 'utf8'))
+    expect(stdout).toMatch(/ioredis at 200 requests a second: \d+ %/)
+    expect(stdout).toContain(`and get ${requestsPerS} requests a second`)
+  })
+
   it.skipIf(!hasServers)('measures every contender in every phase, and no request fails', async () => {
     const file = temporaryFile('figures.json')
     const chart = temporaryFile('chart.svg')
-    await bench(...SIZES, '--writes', '0.02', '--json', file, '--chart', chart)
+    const { stdout } = await bench(...SIZES, ...RATE, '--writes', '0.02', '--json', file, '--chart', chart)
+    expect(stdout).not.toContain('Choosing a rate')
+    expect(stdout).toContain('% of usual load')
     expect(readFileSync(chart, 'utf8').match(/class="bar /g)).toHaveLength(5 * CONTENDERS.length)
 
     const cases: Case[] = JSON.parse(readFileSync(file, 'utf8')).sections[0].cases

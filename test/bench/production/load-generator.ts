@@ -2,6 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { seededRandom } from '../../../lib/sim/world.ts'
 import { zipf } from '../workload.ts'
+import { utilizationDuring } from './cores.ts'
 import type { Deployment } from './deployment.ts'
 import type { Measurement, RequestLog } from './figures.ts'
 import type { Network } from './network.ts'
@@ -22,14 +23,16 @@ export class LoadGenerator {
   readonly #deployment: Deployment
   readonly #network: Network
   readonly #options: ProductionOptions
+  readonly #requestsPerS: number
   readonly #ledger: VersionLedger
   readonly #random = seededRandom('production')
   readonly #drawId: () => number
 
-  constructor(deployment: Deployment, network: Network, options: ProductionOptions) {
+  constructor(deployment: Deployment, network: Network, options: ProductionOptions, requestsPerS: number) {
     this.#deployment = deployment
     this.#network = network
     this.#options = options
+    this.#requestsPerS = requestsPerS
     this.#ledger = new VersionLedger(options.keys)
     this.#drawId = zipf(options.keys, 1, this.#random)
   }
@@ -66,6 +69,11 @@ export class LoadGenerator {
     return this.runDuring(() => sleep(ms))
   }
 
+  /** Runs for as long as so many requests take to arrive, on average. */
+  runRequests(count: number): Promise<Measurement> {
+    return this.runFor((1_000 * count) / this.#requestsPerS)
+  }
+
   /** Measures from the start of `work` until it and all requests have ended. */
   async runDuring(work: () => Promise<void>): Promise<Measurement> {
     this.#ledger.recordCached((await this.#deployment.takeUsage()).loads)
@@ -73,9 +81,9 @@ export class LoadGenerator {
     const beganMs = performance.now()
     let endedMs: number | undefined
     const isRunning = () => endedMs === undefined
-    const [roundTripsMs] = await Promise.all([
+    const [roundTripsMs, utilization] = await Promise.all([
       this.#pingWhile(isRunning),
-      this.#sendWhile(isRunning, log),
+      utilizationDuring(this.#sendWhile(isRunning, log)),
       work().finally(() => {
         endedMs = performance.now()
       })
@@ -84,17 +92,16 @@ export class LoadGenerator {
     const reloads = this.#ledger.countReloads(loads)
     this.#ledger.recordCached(loads)
     const tookMs = (endedMs as number) - beganMs
-    return { ...log, tookMs, roundTripsMs, cpuUs, readsInProcess, queries: loads.length, reloads }
+    return { ...log, tookMs, roundTripsMs, utilization, cpuUs, readsInProcess, queries: loads.length, reloads }
   }
 
   /** An open loop: requests arrive at random times, whether or not earlier ones have ended. */
   async #sendWhile(isRunning: () => boolean, log: RequestLog): Promise<void> {
-    const { requestsPerS, writeShare } = this.#options
     const requests: Promise<void>[] = []
     let dueMs = performance.now()
     while (isRunning()) {
-      requests.push(this.#request(writeShare, log))
-      dueMs -= (1_000 * Math.log(1 - this.#random.float())) / requestsPerS
+      requests.push(this.#request(this.#options.writeShare, log))
+      dueMs -= (1_000 * Math.log(1 - this.#random.float())) / this.#requestsPerS
       const waitMs = dueMs - performance.now()
       if (waitMs > 0) await sleep(Math.ceil(waitMs))
     }

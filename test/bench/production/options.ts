@@ -17,12 +17,15 @@ export interface ProductionOptions {
   readonly runs: number
   readonly members: number
   readonly keys: number
-  readonly requestsPerS: number
+  /** Without it, the benchmark chooses a rate. */
+  readonly requestsPerS: number | undefined
   /** The share of deletes among all cache calls. */
   readonly writeShare: number
   readonly warmUpMs: number
   readonly rounds: number
-  /** The measured time of each warm round, and of each other phase except the deploy. */
+  /** The length of the phases cold and empty. A cache fills and V8 optimizes with each request, not with time. */
+  readonly coldRequests: number
+  /** The measured time of each warm round, and of the phase after the deploy. */
   readonly measureMs: number
   /** From the end of the deploy to the start of the phase after it. */
   readonly settleMs: number
@@ -42,11 +45,12 @@ const USAGE = `Usage: npm run bench -- production [options]
   --runs N              repeat everything with new processes, and print the median and the range (1)
   --members N           HTTP servers (4)
   --keys N              rows in the database (50000)
-  --rate N              requests a second, to all servers together (200)
+  --rate N              requests a second, to all servers together (chosen so that the cores are not saturated)
   --writes SHARE        the share of deletes among all cache calls (0.003)
   --warm SECONDS        of full load for each contender before the phases empty and warm, while V8 compiles (10)
   --rounds N            turns of each contender in the warm phase (3)
-  --seconds N           measured in each warm turn, and in the phases cold, empty and after (4)
+  --requests N          measured in the phases cold and empty (400)
+  --seconds N           measured in each warm turn, and in the phase after (4)
   --settle SECONDS      from the end of the deploy to the phase after it (10)
   --skip-ready          new members accept requests without waiting for mesh.ready({ warm: 0.9 })
   --json FILE           also write the figures to this file
@@ -62,10 +66,11 @@ export function productionOptions(): ProductionOptions {
       runs: { ...text, default: '1' },
       members: { ...text, default: '4' },
       keys: { ...text, default: '50000' },
-      rate: { ...text, default: '200' },
+      rate: text,
       writes: { ...text, default: '0.003' },
       warm: { ...text, default: '10' },
       rounds: { ...text, default: '3' },
+      requests: { ...text, default: '400' },
       seconds: { ...text, default: '4' },
       settle: { ...text, default: '10' },
       'skip-ready': { type: 'boolean', default: false },
@@ -81,10 +86,12 @@ export function productionOptions(): ProductionOptions {
     runs: integerOption('runs', given.runs, { min: 1, max: 100 }, USAGE),
     members: integerOption('members', given.members, MEMBERS, USAGE),
     keys: integerOption('keys', given.keys, { min: 1, max: 200_000 }, USAGE),
-    requestsPerS: numberOption('rate', given.rate, { min: 1, max: 5_000 }, USAGE),
+    requestsPerS:
+      given.rate === undefined ? undefined : numberOption('rate', given.rate, { min: 1, max: 5_000 }, USAGE),
     writeShare: numberOption('writes', given.writes, { min: 0, max: 0.5 }, USAGE),
     warmUpMs: 1_000 * numberOption('warm', given.warm, { min: 0, max: 300 }, USAGE),
     rounds: integerOption('rounds', given.rounds, { min: 1, max: 100 }, USAGE),
+    coldRequests: integerOption('requests', given.requests, { min: 1, max: 100_000 }, USAGE),
     measureMs: 1_000 * numberOption('seconds', given.seconds, { min: 0.1, max: 60 }, USAGE),
     settleMs: 1_000 * numberOption('settle', given.settle, { min: 0, max: 300 }, USAGE),
     skipsReady: given['skip-ready'],
