@@ -66,10 +66,10 @@ test('a primary resigns when a follower refuses a part of its current epoch', ()
 /** The follower `b`, whose log ends at position 1. */
 function successor(): Partition {
   const log = emptyLog()
-  const predecessor = primary(log)
-  predecessor.changed(log.put(log.recordOf('k1', ['w']), []))
+  const previous = primary(log)
+  previous.changed(log.put(log.recordOf('k1', ['w']), []))
   const partition = partitionAt('b', emptyLog())
-  partition.followed(predecessor.progressTracker.partFor('b', 9) as Part)
+  partition.followed(previous.progressTracker.partFor('b', 9) as Part)
   return partition
 }
 
@@ -94,6 +94,36 @@ test('a successor stops answering when it promises the epoch of another member',
   partition.take(NEXT_EPOCH, ['a', 'c'])
   partition.promise(LATER_EPOCH)
   expect(partition.mayAnswer).toBe(false)
+})
+
+test('a backup that takes over no longer counts as in sync', () => {
+  const partition = successor()
+  expect(partition.isAwaitedBackup()).toBe(true)
+  partition.take(NEXT_EPOCH, ['a', 'c'])
+  expect([partition.isInSync, partition.isAwaitedBackup(), partition.mayAnswer]).toEqual([false, false, false])
+})
+
+/** The previous primary `a`, which has handed the partition to its in-sync backup. */
+function predecessor(): Partition {
+  const log = emptyLog()
+  const partition = primary(log)
+  partition.changed(log.put(log.recordOf('k1', ['w']), []))
+  partition.progressTracker.received('b', partition.progressTracker.partFor('b', 9) as Part, 'held')
+  partition.handOver('b')
+  return partition
+}
+
+test.each<[string, boolean, (partition: Partition) => void]>([
+  ['has seen no later epoch', true, () => {}],
+  ['gets the partition back', true, partition => partition.take({ ...NEXT_EPOCH, member: 'a' }, ['b'])],
+  ['has promised a later epoch', false, partition => partition.promise(NEXT_EPOCH)],
+  ['has stalled', false, partition => partition.stallEnded()],
+  ['has dropped its copy', false, partition => partition.dropped()]
+])('if a previous primary %s, it may answer: %s', (_, mayAnswer, happen) => {
+  const partition = predecessor()
+  happen(partition)
+  partition.checkInvariants()
+  expect(partition.mayAnswer).toBe(mayAnswer)
 })
 
 test('a backup is complete, even if the last records expire before they are sent', () => {
