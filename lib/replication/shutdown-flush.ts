@@ -53,7 +53,9 @@ export class ShutdownFlush {
   /** The peers to flush to. There are none while any member has partitions, or is about to take some. */
   #receivers(): PeerId[] {
     const { topology, self } = this.#deps
-    return topology.isLeaving() && topology.hasNoDataMembers() ? topology.holders().filter(id => id !== self) : []
+    return topology.isLeaving() && topology.hasNoDataMembers()
+      ? topology.membersWithRecords().filter(id => id !== self)
+      : []
   }
 
   async #sendTo(peer: PeerId): Promise<void> {

@@ -140,7 +140,7 @@ export class TakeoverScheduler {
 
   /** When a mesh starts, members without partitions are queried too, but they have never been primary. */
   mayHaveBeenPrimary(peer: PeerId): boolean {
-    return this.#deps.topology.holders().includes(peer)
+    return this.#deps.topology.membersWithRecords().includes(peer)
   }
 
   #isOfPreviousMesh(peer: PeerId): boolean {
@@ -170,7 +170,7 @@ export class TakeoverScheduler {
   /** At the start of a mesh, any member may have files. */
   #othersWithRecords(isFirst: boolean): PeerId[] {
     const { topology, self } = this.#deps
-    const ids = isFirst ? topology.members().map(({ id }) => id) : topology.holders()
+    const ids = isFirst ? topology.members().map(({ id }) => id) : topology.membersWithRecords()
     return ids.filter(id => id !== self)
   }
 

@@ -40,9 +40,9 @@ it('random departures find a primary that sends a backup no new end of a list', 
 it('random departures find a new primary that gives up a member that leaves as soon as their link is down', {
   tags: ['long']
 }, async () => {
-  const { holders } = Topology.prototype
-  plant(Topology.prototype, 'holders', function (this: Topology) {
-    return holders.call(this).filter(id => this.recordOf(id)?.status !== 'leaving' || this.isReachable(id))
+  const { membersWithRecords } = Topology.prototype
+  plant(Topology.prototype, 'membersWithRecords', function (this: Topology) {
+    return membersWithRecords.call(this).filter(id => this.recordOf(id)?.status !== 'leaving' || this.isReachable(id))
   })
   const knobs = {
     departure: 'leave',

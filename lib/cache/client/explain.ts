@@ -163,8 +163,8 @@ export class Explainer {
     const { singleFlight, clock, topology } = this.#deps
     const load = singleFlight.openLoad(namespace, key)
     if (load === undefined) return undefined
-    const { holder, callers, beganMs, reason } = load
-    return { member: holder ?? topology.self, waiters: callers, ms: clock.monotonic() - beganMs, reason }
+    const { leasedTo, callers, beganMs, reason } = load
+    return { member: leasedTo ?? topology.self, waiters: callers, ms: clock.monotonic() - beganMs, reason }
   }
 
   #backOff(namespace: string, key: string): PrimaryReport['backOff'] {

@@ -6,7 +6,7 @@
  *              ├─ the result arrives                ─▶ stored, and the waiters get it
  *              ├─ the key is changed or moves first ─▶ the waiters get the result, nothing is stored
  *              ├─ the loader fails                  ─▶ leased once more, to a caller in another process
- *              └─ the holder is lost                ─▶ leased to the next worker
+ *              └─ the loading member is lost        ─▶ leased to the next worker
  *
  * The lease has a version, and the result is stored under that version. A change of the key or the loss of the
  * partition *closes* the load (loads.md F1): its waiters still get the result, but it is not stored, and later callers
@@ -53,7 +53,7 @@ export class PendingLoad {
   /** The stamp of the current lease. */
   stamp = 0
   /** The member that runs the loader. Undefined if this member runs it. */
-  holder: PeerId | undefined
+  leasedTo: PeerId | undefined
   /** The lease is held for a `refresh`, which may have joined a load that began for another reason. */
   isLeasedToRefresh = false
   /** True for a background refresh, which continues without waiters. */
@@ -92,9 +92,9 @@ export class PendingLoad {
     return this.partition === NO_PARTITION
   }
 
-  /** The number of waiting callers known to this member. A lease holder counts, except in a background refresh. */
+  /** The number of waiting callers known to this member. The loading member counts, except in a background refresh. */
   get callers(): number {
-    return this.waiters.size + (this.holder === undefined || this.background ? 0 : 1)
+    return this.waiters.size + (this.leasedTo === undefined || this.background ? 0 : 1)
   }
 }
 
@@ -142,10 +142,10 @@ export class SingleFlight {
     return load
   }
 
-  lease(load: PendingLoad, stamp: number, holder: PeerId | undefined): void {
+  lease(load: PendingLoad, stamp: number, leasedTo: PeerId | undefined): void {
     this.#leasedLoads.delete(load.stamp)
     load.stamp = stamp
-    load.holder = holder
+    load.leasedTo = leasedTo
     load.isLeasedToRefresh = false
     load.setAwaited = doNothing
     this.#leasedLoads.set(stamp, load)
@@ -185,7 +185,7 @@ export class SingleFlight {
   }
 
   heldBy(peer: PeerId): PendingLoad[] {
-    return this.#leasedLoads.values().filter(load => load.holder === peer)
+    return this.#leasedLoads.values().filter(load => load.leasedTo === peer)
   }
 
   #openLoads(): PendingLoad[] {

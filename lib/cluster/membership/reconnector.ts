@@ -7,7 +7,7 @@
  * relayed one.
  *
  * A peer whose link is silent is dialled too, because a firewall may have dropped only that connection. The old link is
- * kept until the dial succeeds: the peer may only be paused, and would lose its leases with the link.
+ * kept until the dial succeeds: the peer may only be paused, and would lose its read and load leases with the link.
  */
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { MemberTable } from './member-table.ts'

@@ -1,15 +1,15 @@
 /**
  * Tracks origin writes that are still in flight when their key moves (loads.md F11). They stay with the previous
- * primary that queued them or issued their fencing tokens, their *holder*, because a call of `writer` may be running.
- * The holder reports each one to the current primary until it has completed.
+ * primary that queued them or issued their fencing tokens, because a call of `writer` may be running.
+ * That member reports each one to the current primary until it has completed.
  *
  *   1. A queues 2, and the origin has 1. The key moves to B.
  *   2. A reports the write to B, before it answers B's request for its log (replication.md P3).
  *   3. B loads nothing, because it would get 1. It does not write 3 to the origin, because 2 would overwrite it.
  *   4. A has written 2 to the origin, and notifies B.
  *
- * The holder repeats its report every second, and a write that has not been reported for 3 s is forgotten. A lost link,
- * a stall and a crash therefore need no special handling.
+ * A repeats its report every second, and B forgets a write that has not been reported for 3 s. A lost link, a
+ * stall and a crash therefore need no special handling.
  */
 import { recordName } from '../../base/bytes.ts'
 import type { Cancel } from '../../base/ports/runtime.ts'
@@ -38,12 +38,12 @@ export interface OpenWrite {
 
 /** A key with writes of one kind at other members. */
 interface RemoteKey {
-  readonly byHolder: Map<PeerId, { readonly notice: Notice; silentTicks: number }>
+  readonly bySender: Map<PeerId, { readonly notice: Notice; silentTicks: number }>
   readonly waiters: Waiters
 }
 
 export interface MovedWritesDeps extends Pick<Context, 'clock' | 'links' | 'outbox' | 'topology'> {
-  /** The holder of this token has gone silent. The origin may have got its value. */
+  /** The member with this token has gone silent. The origin may have got its value. */
   readonly onAbandoned: (write: OpenWrite) => void
 }
 
@@ -58,14 +58,14 @@ export class MovedWrites {
 
   constructor(deps: MovedWritesDeps) {
     this.#deps = deps
-    deps.links.listen(['originWritePending'], (holder, notice) => this.#receive(holder, notice))
+    deps.links.listen(['originWritePending'], (sender, notice) => this.#receive(sender, notice))
   }
 
   /** The open tokens of other members. Their callers will come to this one. */
   tokens(): OpenWrite[] {
     const tokens: OpenWrite[] = []
-    for (const { byHolder } of this.#received.values())
-      for (const { notice } of byHolder.values()) if (notice.kind !== 'queued') tokens.push(this.#writeOf(notice))
+    for (const { bySender } of this.#received.values())
+      for (const { notice } of bySender.values()) if (notice.kind !== 'queued') tokens.push(this.#writeOf(notice))
     return tokens
   }
 
@@ -97,17 +97,17 @@ export class MovedWrites {
   /** The versions of the key that other members hold, in whatever version of the cache. */
   stampsOf(namespace: string, key: string, kind: Notice['kind'] = 'queued'): number[] {
     const remote = this.#remoteKeyOf(namespace, key, kind)
-    return remote === undefined ? [] : [...remote.byHolder.values()].map(({ notice }) => notice.stamp)
+    return remote === undefined ? [] : [...remote.bySender.values()].map(({ notice }) => notice.stamp)
   }
 
   #remoteKeyOf(namespace: string, key: string, kind: Notice['kind'] = 'queued'): RemoteKey | undefined {
     return this.#received.size === 0 ? undefined : this.#received.get(kind + rowName(namespace, key))
   }
 
-  /** Notifies the holders of queued writes that a call is waiting for them, or the later write `laterStamp`. */
+  /** Notifies the members with queued writes that a call is waiting for them, or the later write `laterStamp`. */
   urge(namespace: string, key: string, laterStamp = 0): void {
-    for (const [holder, { notice }] of this.#remoteKeyOf(namespace, key)?.byHolder ?? [])
-      this.#deps.outbox.post(holder, 0, { type: 'originWriteAwaited', namespace: notice.namespace, key, laterStamp })
+    for (const [sender, { notice }] of this.#remoteKeyOf(namespace, key)?.bySender ?? [])
+      this.#deps.outbox.post(sender, 0, { type: 'originWriteAwaited', namespace: notice.namespace, key, laterStamp })
   }
 
   /** Calls `onChange` once, when the queued versions change or keys have moved. Undefined if there are none. */
@@ -126,14 +126,14 @@ export class MovedWrites {
     this.#cancelTick = () => {}
   }
 
-  #receive(holder: PeerId, notice: Notice): void {
+  #receive(sender: PeerId, notice: Notice): void {
     const { namespace, key, kind, stamp } = notice
     const name = kind + rowName(namespace, key)
-    const remote: RemoteKey = this.#received.get(name) ?? { byHolder: new Map(), waiters: new Waiters() }
-    const before = remote.byHolder.get(holder)?.notice.stamp
-    if (stamp === 0) remote.byHolder.delete(holder)
-    else remote.byHolder.set(holder, { notice, silentTicks: 0 })
-    if (remote.byHolder.size === 0) this.#received.delete(name)
+    const remote: RemoteKey = this.#received.get(name) ?? { bySender: new Map(), waiters: new Waiters() }
+    const before = remote.bySender.get(sender)?.notice.stamp
+    if (stamp === 0) remote.bySender.delete(sender)
+    else remote.bySender.set(sender, { notice, silentTicks: 0 })
+    if (remote.bySender.size === 0) this.#received.delete(name)
     else if (this.#received.size < KEYS_MAX) this.#received.set(name, remote)
     if (stamp !== before) remote.waiters.wakeAll()
     this.#tickLater()
@@ -148,17 +148,17 @@ export class MovedWrites {
     this.#cancelTick = undefined
     for (const { notice, peers } of this.#reported.values())
       for (const peer of peers) this.#deps.outbox.post(peer, 0, notice)
-    for (const { byHolder } of this.#received.values())
-      for (const [holder, write] of byHolder) {
+    for (const { bySender } of this.#received.values())
+      for (const [sender, write] of bySender) {
         write.silentTicks++
-        if (write.silentTicks > SILENT_TICKS_MAX) this.#forget(holder, write.notice)
+        if (write.silentTicks > SILENT_TICKS_MAX) this.#forget(sender, write.notice)
       }
     this.#tickLater()
   }
 
-  #forget(holder: PeerId, notice: Notice): void {
+  #forget(sender: PeerId, notice: Notice): void {
     if (notice.kind !== 'queued') this.#deps.onAbandoned(this.#writeOf(notice))
-    this.#receive(holder, { ...notice, stamp: 0 })
+    this.#receive(sender, { ...notice, stamp: 0 })
   }
 }
 

@@ -1,4 +1,4 @@
-import { LEASE_MS, Violation } from './checker.ts'
+import { READ_LEASE_MS, Violation } from './checker.ts'
 
 /** A moment of a history. Many things happen in the same virtual millisecond, so `order` decides which was first. */
 export interface Moment {
@@ -75,7 +75,7 @@ export class FreshReads {
   }
 
   faultEnded(): void {
-    this.#lagEndsMs = this.#nowMs() + LEASE_MS
+    this.#lagEndsMs = this.#nowMs() + READ_LEASE_MS
   }
 
   /** Returns the `order` since which the value is known to exist. */
@@ -142,7 +142,7 @@ export class FreshReads {
   #judge({ name, what, began, source }: Read, result: string, change: ResolvedChange): void {
     if (began.order < change.resolved.order) return
     const isExcused = source === 'near copy' && began.ms < this.#lagEndsMs
-    if (isExcused && began.ms <= change.resolved.ms + LEASE_MS) return
+    if (isExcused && began.ms <= change.resolved.ms + READ_LEASE_MS) return
     const from = source === 'near copy' ? ' from a near copy' : ''
     throw new Violation(
       isExcused ? 'a copy lags by one lease at most' : 'reads are fresh',

@@ -1,6 +1,6 @@
 import type { Knobs } from '../knobs.ts'
 import { confirmedBackups } from './changes.ts'
-import { type Checker, type ClientCall, LEASE_MS, type MeshHistory, Violation } from './checker.ts'
+import { type Checker, type ClientCall, type MeshHistory, READ_LEASE_MS, Violation } from './checker.ts'
 
 const CHANGES_KEPT = 64
 /** If segments are lost, a read may go to a backup that is behind by this much. */
@@ -66,7 +66,7 @@ interface Change extends ClientCall {
 function isJudged(read: ClientCall, change: Change, history: MeshHistory, loss: boolean): boolean {
   const { acked, backups, endedMs } = change
   if (loss && acked < backups && read.beganMs < endedMs + LAG_MS) return false
-  if (read.isNear && read.member !== change.member && read.beganMs < change.stableSinceMs + LEASE_MS) return false
+  if (read.isNear && read.member !== change.member && read.beganMs < change.stableSinceMs + READ_LEASE_MS) return false
   const isStable =
     endedMs < read.beganMs && history.stableSinceMs() < read.beganMs && history.lastSeparatedMs() < change.beganMs
   return (
