@@ -7,7 +7,7 @@
 #
 # Redis clients reach the three members at the ports 6379, 6380 and 6381 of this machine.
 #
-# `test/e2e/compose.test.ts` runs the same commands as processes of one machine. The image itself is not tested yet.
+# `test/e2e/examples/compose.test.ts` runs the same commands as processes of one machine. The image itself is not tested yet.
 
 x-member: &member
   build: .

@@ -6,7 +6,7 @@
 import { spawn } from 'node:child_process'
 import { setTimeout as sleep } from 'node:timers/promises'
 import pg from 'pg'
-import { runHistory, Shop } from '../e2e/postgres-history.ts'
+import { runHistory, Shop } from '../e2e/postgres/postgres-history.ts'
 import { until } from '../e2e/processes.ts'
 import { checkLimit, reportLimits } from './bounds.ts'
 import { printLine } from './report.ts'

@@ -1,4 +1,4 @@
-/** Caches that follow PGlite, which is PostgreSQL in this process. `test/e2e/postgres.test.ts` has a real server. */
+/** Caches that follow PGlite, which is PostgreSQL in this process. `test/e2e/postgres/postgres.test.ts` has a real server. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { PGlite } from '@electric-sql/pglite'
 import pg from 'pg'

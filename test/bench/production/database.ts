@@ -1,6 +1,6 @@
 /** The PostgreSQL server of the benchmark. It stops when the benchmark exits. */
 import pg from 'pg'
-import { PostgresServer } from '../../e2e/postgres-server.ts'
+import { PostgresServer } from '../../e2e/postgres/postgres-server.ts'
 import { product } from '../workload.ts'
 
 /** PostgreSQL derives all rows from the product with this id, which is much faster than sending each. */

@@ -1,5 +1,5 @@
 /** The options of `npm run bench -- production`. */
-import { POSTGRES_BIN } from '../../e2e/postgres-server.ts'
+import { POSTGRES_BIN } from '../../e2e/postgres/postgres-server.ts'
 import { commandLine, integerOption, namesOption, numberOption, refuse } from '../../support/command-line.ts'
 import { isInstalled } from '../processes.ts'
 

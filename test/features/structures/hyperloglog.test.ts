@@ -1,4 +1,4 @@
-/** HyperLogLog. `test/e2e/redis-replies.test.ts` compares its counts and its format with those of a real Redis. */
+/** HyperLogLog. `test/e2e/redis/redis-replies.test.ts` compares its counts and its format with those of a real Redis. */
 import { describe, expect, it } from 'vitest'
 import { outcomeOf } from '../../../lib/features/structures/commands.ts'
 import type { Change } from '../../../lib/features/structures/outcome.ts'

@@ -1,4 +1,4 @@
-/** The limits, costs and ids of streams. `e2e/redis-replies.test.ts` compares their replies with those of Redis. */
+/** The limits, costs and ids of streams. `e2e/redis/redis-replies.test.ts` compares their replies with those of Redis. */
 import { describe, expect, it } from 'vitest'
 import { memoryOf } from '../../../lib/base/codec/growing-value.ts'
 import { defaultCodec } from '../../../lib/base/codec/values.ts'

@@ -7,7 +7,7 @@ import { createClient } from 'redis'
 import { expect, it, onTestFinished } from 'vitest'
 import { createMesh } from '../../../lib/index.ts'
 import { type RedisServerOptions, serveRedis } from '../../../lib/integrations/redis.ts'
-import { RedisClient } from '../../e2e/redis-client.ts'
+import { RedisClient } from '../../e2e/redis/redis-client.ts'
 
 const SECRET = 'secret'
 

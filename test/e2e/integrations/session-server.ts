@@ -1,0 +1,57 @@
+/** A web server with sessions, in Express or Fastify, for `sessions.test.ts`. It sends its port when it is ready. */
+import { EventEmitter, once } from 'node:events'
+import type { AddressInfo } from 'node:net'
+import fastifyCookie from '@fastify/cookie'
+import fastifySession from '@fastify/session'
+import express from 'express'
+import session from 'express-session'
+import fastify from 'fastify'
+import { createMesh } from '../../../lib/index.ts'
+import { sessionStore } from '../../../lib/integrations/session.ts'
+
+interface Session {
+  user?: string
+  destroy(done: () => void): unknown
+}
+
+const [framework, members] = process.argv.slice(2)
+const mesh = await createMesh({ name: 'sessions', requestTimeout: '20s' })
+const options = { secret: 'a secret of at least thirty-two bytes', saveUninitialized: false }
+const cookie = { maxAge: 200_000, secure: false }
+
+async function respond(url: string, session: Session, id: string): Promise<string> {
+  const [, action, user = ''] = url.split('/')
+  const sessions = mesh.cache('sessions')
+  if (action === 'slow') {
+    process.send?.('waiting')
+    await once(process, 'message')
+  }
+  if (action === 'name' || action === 'slow') session.user = user
+  if (action === 'logout') await new Promise<void>(resolve => session.destroy(resolve))
+  if (action === 'expiry') return `${(await sessions.getEntry(id))?.expiresAt}`
+  if (action === 'near') return `${sessions.stats().reads.near}`
+  if (action === 'safe') return `${mesh.health().safeToStop.ok}`
+  return session.user ?? 'nobody'
+}
+
+async function startExpress(): Promise<AddressInfo> {
+  const server = express()
+    .use(session({ ...options, cookie, resave: false, rolling: true, store: sessionStore(mesh, session.Store) }))
+    .use(async (request, response) => void response.end(await respond(request.url, request.session, request.sessionID)))
+    .listen(0, '127.0.0.1')
+  await once(server, 'listening')
+  return server.address() as AddressInfo
+}
+
+async function startFastify(): Promise<AddressInfo> {
+  const app = fastify()
+  await app.register(fastifyCookie)
+  await app.register(fastifySession, { ...options, cookie, store: sessionStore(mesh, EventEmitter) })
+  app.get('/*', ({ url, session }) => respond(url, session, session.sessionId))
+  await app.listen({ port: 0, host: '127.0.0.1' })
+  return app.server.address() as AddressInfo
+}
+
+const { port } = await (framework === 'Express' ? startExpress() : startFastify())
+await mesh.ready({ members: Number(members), warm: 1, timeout: '2m' })
+process.send?.(port)
