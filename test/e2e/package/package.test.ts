@@ -160,6 +160,16 @@ describe('the package', () => {
     expect(code).not.toMatch(/\bcheckedRead\b/)
   })
 
+  it.for([
+    ['elliptic curves in JavaScript', 'part-transport.js', 'weierstrass'],
+    ['the metrics of gossipsub', 'part-transport.js', 'gossipsub_mcache_size'],
+    ['locks between threads, whose channel keeps Deno alive', 'part-transport.js', 'BroadcastChannel'],
+    ['the Lua libraries that start programs', 'program.js', 'child_process']
+  ] as const)('leaves out %s', ([, file, word]) => {
+    const code = readFileSync(join(consumer.installed, 'dist/commonjs', file), 'utf8')
+    expect(code.includes(word), `${file} contains ${word}`).toBe(false)
+  })
+
   it('shares code between its files without getters, which would slow down each call', () => {
     const code = join(consumer.installed, 'dist/commonjs')
     const shared = Object.entries(Object.getOwnPropertyDescriptors(require(join(code, 'part-local-member.js'))))
