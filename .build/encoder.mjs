@@ -19,8 +19,6 @@ const EXTENSION_READERS = /^currentExtensions\[(?:.*\{\n[\s\S]*?^\})?.*/gm
 const DECODER = /msgpackr[\\/]unpack\.js$/
 
 export const bundledEncoder = [
-  // The entry for Node would look for the addon.
-  { name: 'bundled encoder', resolveId: id => (id === 'msgpackr' ? join(MSGPACKR, 'pack.js') : null) },
   replaceText({ name: 'no decoding methods', modules: DECODER, pattern: DECODING_METHODS, replacement: '' }),
   replaceText({ name: 'no extension readers', modules: DECODER, pattern: EXTENSION_READERS, replacement: '' })
 ]

@@ -158,13 +158,16 @@ describe('the package', () => {
     const code = readFileSync(join(consumer.installed, 'dist/commonjs/part-local-member.js'), 'utf8')
     expect(code).toMatch(/\bPackr = class\b/)
     expect(code).not.toMatch(/\bcheckedRead\b/)
+    expect(code).not.toMatch(/^currentExtensions\[/m)
   })
 
   it.for([
     ['elliptic curves in JavaScript', 'part-transport.js', 'weierstrass'],
     ['the metrics of gossipsub', 'part-transport.js', 'gossipsub_mcache_size'],
     ['locks between threads, whose channel keeps Deno alive', 'part-transport.js', 'BroadcastChannel'],
-    ['the Lua libraries that start programs', 'program.js', 'child_process']
+    ['the search for the native addon of msgpackr', 'part-local-member.js', 'msgpackr-extract'],
+    ['the Lua libraries that start programs', 'program.js', 'child_process'],
+    ['the lookup of its version, which fails in the bundle of an application', 'prometheus.js', 'package.json']
   ] as const)('leaves out %s', ([, file, word]) => {
     const code = readFileSync(join(consumer.installed, 'dist/commonjs', file), 'utf8')
     expect(code.includes(word), `${file} contains ${word}`).toBe(false)
