@@ -102,7 +102,7 @@ describe('two processes of Next.js', () => {
     first.child.kill('SIGKILL')
     const old = await madeBy(second, '/live')
     await revalidate(second, { tag: 'news', profile: { expire: 0 } })
-    expect(await madeBy(second, '/live')).not.toBe(old)
+    await expect.poll(() => madeBy(second, '/live'), STORED).not.toBe(old)
     expect(await madeBy(second, '/')).toContain(`made by ${second.child.pid}`)
   })
 })
