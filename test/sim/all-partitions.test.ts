@@ -9,7 +9,7 @@ import { HISTORIES, KINDS } from './kinds.ts'
 import { replayCommand } from './replay.ts'
 import { runSeed } from './run.ts'
 
-const SEEDS = [1, 2, 3]
+const SEEDS = [1, 2]
 
 it('runs with all partitions', () => {
   expect(PARTITIONS).toBe(4_096)

@@ -8,6 +8,7 @@ import { SingleFlight } from '../../lib/cache/loading/single-flight.ts'
 import { Primary } from '../../lib/cache/primary/primary.ts'
 import { MemberTable } from '../../lib/cluster/membership/member-table.ts'
 import { Membership } from '../../lib/cluster/membership/membership.ts'
+import { PARTITIONS } from '../../lib/cluster/placement/hash.ts'
 import { RpcClient } from '../../lib/cluster/rpc/client.ts'
 import type { MemberFields } from '../../lib/cluster/rpc/messages.ts'
 import { MovedWrites } from '../../lib/features/origin-writes/moved-writes.ts'
@@ -41,6 +42,10 @@ const ONLY_JOINS_AND_LEAVES: Partial<Knobs> = {
 }
 
 describe('the simulator', () => {
+  it('has the number of partitions for which the seeds are pinned', () => {
+    expect(PARTITIONS).toBe(256)
+  })
+
   withSeeds('finds no violation', { from: 1, count: 30 }, async seed => {
     expect((await runSeed(seed)).violation, replayCommand(seed)).toBeUndefined()
   })
