@@ -123,6 +123,8 @@ describe('links', () => {
     const a = await member()
     const b = await member()
     await b.transport.connect(a.address)
+    // Bytes that overtake the greeting belong to no link yet, and are not reported.
+    await settle(() => a.events.history.length === 1, 'the link at a')
     b.transport.send(a.transport.self, 'bulk', new Uint8Array(1_000_000))
     await settle(() => a.events.frames === 1, 'the frame')
     expect(Math.max(...a.events.byteCounts)).toBeLessThan(1_000_000)
