@@ -11,7 +11,7 @@ import { isInstalled, Processes } from './processes.ts'
 import { Network } from './production/network.ts'
 import { machineLine, printLine, tableOf } from './report.ts'
 import { interleaved } from './rounds.ts'
-import { type Figures, type Load, Site, STORES, type StoreName } from './sessions/site.ts'
+import { type Figures, type Load, Site, STORES } from './sessions/site.ts'
 
 const USAGE = `Usage: npm run bench -- sessions [options]
   --only NAME[,NAME]   ${STORES.join(', ')} (the first and the last)
@@ -56,7 +56,8 @@ process.exit()
 async function measureNetwork(roundTripMs: number): Promise<void> {
   const network = roundTripMs > 0 ? await Network.start(processes, roundTripMs) : undefined
   const sites = new Map<string, Site>()
-  for (const name of stores) sites.set(name, await startWarm(name, network))
+  for (const name of stores) sites.set(name, await Site.start(name, { processes, network, users }))
+  await warmUp(sites)
   const link = network === undefined ? 'socket files' : `TLS with a round trip of ${roundTripMs} ms`
   for (const changeShare of shares)
     for (const connections of counts) await measureCase(sites, link, { changeShare, connections, ms: turnMs })
@@ -64,10 +65,10 @@ async function measureNetwork(roundTripMs: number): Promise<void> {
   await processes.endAll()
 }
 
-async function startWarm(name: StoreName, network: Network | undefined): Promise<Site> {
-  const site = await Site.start(name, { processes, network, users })
-  await site.run({ changeShare: Math.max(...shares), connections: Math.max(...counts), ms: warmUpMs })
-  return site
+/** The stores take turns here too. One that had been idle during the warm-up of the other was slower in the first case. */
+async function warmUp(sites: ReadonlyMap<string, Site>): Promise<void> {
+  const load = { changeShare: Math.max(...shares), connections: Math.max(...counts), ms: turnMs }
+  await interleaved(stores, Math.ceil(warmUpMs / turnMs), name => (sites.get(name) as Site).run(load))
 }
 
 async function measureCase(sites: ReadonlyMap<string, Site>, link: string, load: Load): Promise<void> {
