@@ -18,12 +18,12 @@
  */
 import { type ChildProcess, spawn } from 'node:child_process'
 import { availableParallelism, loadavg } from 'node:os'
-import { mistakesTold } from '../e2e/mistakes.ts'
 import { commandLine, exitOnSignals, numberOption, refuse } from '../support/command-line.ts'
 import { checkLimit, reportLimits } from './bounds.ts'
 import { type Joined, joined, lastKilled, three } from './crew/joins.ts'
 import { coldReads, TROUBLES, type Trouble, whyNot } from './crew/troubles.ts'
 import { inMs, latencyText } from './latency.ts'
+import { mistakesTold } from './mistakes.ts'
 import { printLine } from './report.ts'
 
 const CARTS = 1_000

@@ -184,7 +184,7 @@ export class SingleFlight {
     this.#leasedLoads.delete(load.stamp)
   }
 
-  heldBy(peer: PeerId): PendingLoad[] {
+  loadsLeasedTo(peer: PeerId): PendingLoad[] {
     return this.#leasedLoads.values().filter(load => load.leasedTo === peer)
   }
 

@@ -3,8 +3,8 @@
  * warn, with an address and the reason.
  */
 import { join } from 'node:path'
-import type { Plan } from './member.ts'
-import { addressOf, freePorts, type MemberProcess, Processes, until } from './processes.ts'
+import type { Plan } from '../e2e/member.ts'
+import { addressOf, freePorts, type MemberProcess, Processes, until } from '../e2e/processes.ts'
 
 const SECRET = 'b25lIHNlY3JldCBvZiB0aGVzZSBtaXN0YWtlcywgbm90IHJhbmRvbQ=='
 const OTHER_SECRET = 'dHdvIHNlY3JldCBvZiB0aGVzZSBtaXN0YWtlcywgbm90IHJhbmRvbQ=='
