@@ -80,7 +80,7 @@ export const ERROR_CODES = {
     retryable: true,
     todo: 'The write stays in place, and is replicated when possible. Wait with `waitForBackups`, read the value, or lower `backupAcks`. Repeat a `delete`. An `add` or a compare-and-set has been applied, and is not retryable.'
   },
-  ERR_MESH_MIN_MEMBERS: {
+  ERR_MESH_NO_QUORUM: {
     when: 'The mesh has fewer members than `minMembers`, for example on the smaller side of a network partition. The call had no effect.',
     retryable: true,
     todo: 'Retry when the other members are back, or answer without the cache. Lower `minMembers` to serve with fewer members.'

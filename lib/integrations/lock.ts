@@ -49,7 +49,7 @@ export interface OnceOptions {
   /** How long the mesh remembers that the tick has run. Default '1h'. */
   readonly ttl?: Duration | undefined
   /**
-   * How long to wait for `minMembers`. After that, the call fails with `ERR_MESH_MIN_MEMBERS`. It never waits for more
+   * How long to wait for `minMembers`. After that, the call fails with `ERR_MESH_NO_QUORUM`. It never waits for more
    * than half of the `ttl`. Default '30s'.
    */
   readonly wait?: Duration | undefined
@@ -74,7 +74,7 @@ export interface Locks {
   /**
    * Takes the lock if it is free, and returns undefined otherwise. The lock renews itself until you release it.
    *
-   * @throws `ERR_MESH_MIN_MEMBERS` if this process sees fewer members than `minMembers`.
+   * @throws `ERR_MESH_NO_QUORUM` if this process sees fewer members than `minMembers`.
    * @example
    * await using lock = await locks.tryAcquire('import')
    * if (lock !== undefined) await importProducts(lock.signal)
@@ -94,7 +94,7 @@ export interface Locks {
    * tick. Returns true in that process, when `work` has finished, and false in the others. If `work` fails, or its
    * process crashes, no other process runs it instead.
    *
-   * @throws `ERR_MESH_MIN_MEMBERS` if this process still sees fewer members than `minMembers` after `wait`.
+   * @throws `ERR_MESH_NO_QUORUM` if this process still sees fewer members than `minMembers` after `wait`.
    * @example
    * // Every process runs this from its daily cron job.
    * const day = new Date().toISOString().slice(0, 10)

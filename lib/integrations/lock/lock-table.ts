@@ -86,7 +86,7 @@ export class LockTable {
         this.#checkMembers()
         return await this.#ticks.compareAndSet(name, null, this.#mesh.id, { ttl: ttlMs })
       } catch (error) {
-        if (!isMeshError(error, 'ERR_MESH_MIN_MEMBERS')) throw error
+        if (!isMeshError(error, 'ERR_MESH_NO_QUORUM')) throw error
         await pause(MEMBERS_POLL_MS)
         // Checked after the pause, because this process may have stalled in it.
         if (performance.now() >= deadlineMs) throw error
@@ -166,7 +166,7 @@ export class LockTable {
     // After `leave`, the cache has the better error.
     if (this.#hasMembers() || this.#mesh.state === 'left') return
     throw new MeshError(
-      'ERR_MESH_MIN_MEMBERS',
+      'ERR_MESH_NO_QUORUM',
       `Expected at least ${this.#minMembers} members with keys for a lock or a tick (minMembers), and this process sees ${this.#countMembers()}. Try again when the others have joined.`
     )
   }

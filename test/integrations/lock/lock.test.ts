@@ -229,11 +229,11 @@ describe('minMembers', () => {
     expect(held.signal.reason.message).toMatch(/fewer than 2 members/)
     expect((await world.until(during)).filter(({ status }) => status === 'fulfilled')).toEqual([])
     await expect(world.until(world.locks(0).once('tick', () => {}, { wait: 100 }))).rejects.toMatchObject({
-      code: 'ERR_MESH_MIN_MEMBERS'
+      code: 'ERR_MESH_NO_QUORUM'
     })
     await expect(world.until(world.locks(0).using('other', () => {}, { wait: 100 }))).rejects.toMatchObject({
       code: 'ERR_MESH_LOCK_TIMEOUT',
-      cause: { code: 'ERR_MESH_MIN_MEMBERS' }
+      cause: { code: 'ERR_MESH_NO_QUORUM' }
     })
     await world.until(mesh(world.t, 0).cache('pages', { ttl: '1m' }).set('home', 'html'))
     await acquired(world, 1, 'order-1')
@@ -282,7 +282,7 @@ describe('minMembers', () => {
     const ran = Promise.allSettled(times(2, i => world.locks(i).once('tick', work, { ttl: '2s' })))
     await world.pass(2_500)
     world.t.heal()
-    expect(await world.until(ran)).toMatchObject([{ reason: { code: 'ERR_MESH_MIN_MEMBERS' } }, { value: true }])
+    expect(await world.until(ran)).toMatchObject([{ reason: { code: 'ERR_MESH_NO_QUORUM' } }, { value: true }])
     expect(work).toHaveBeenCalledOnce()
   })
 

@@ -32,5 +32,5 @@ export function loadersAreEnough(
 }
 
 export function mayFail({ failed = '' }: ClientCall): boolean {
-  return failed.includes(GAVE_UP) || failed === 'ERR_MESH_MIN_MEMBERS'
+  return failed.includes(GAVE_UP) || failed === 'ERR_MESH_NO_QUORUM'
 }
