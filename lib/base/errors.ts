@@ -81,9 +81,9 @@ export const ERROR_CODES = {
     todo: 'The write stays in place, and is replicated when possible. Wait with `waitForBackups`, read the value, or lower `backupAcks`. Repeat a `delete`. An `add` or a compare-and-set has been applied, and is not retryable.'
   },
   ERR_MESH_NO_QUORUM: {
-    when: 'The mesh has fewer members than `minMembers`, for example on the smaller side of a network partition. The call had no effect.',
+    when: 'This process has no quorum (`witness` or `minMembers`), for example on the smaller side of a [split](../concepts/splits.md). The call had no effect. Reads with a loader do not fail in this way.',
     retryable: true,
-    todo: 'Retry when the other members are back, or answer without the cache. Lower `minMembers` to serve with fewer members.'
+    todo: 'Retry when the other members are back, or in another process. `health()` names the members that are missing.'
   },
   ERR_MESH_CONFLICT: {
     when: 'Other writes won every attempt of an `update`, other callers kept writing the key to the origin, or the cache did not keep the loaded row. Nothing was changed.',

@@ -29,10 +29,7 @@ const NAMES_MAX = 5
 /** Maximum number of lost writes that are counted. */
 const WRITES_MAX = 10_000
 
-export type SplitWarningDeps = Pick<
-  Modules,
-  'clock' | 'throttledLog' | 'settings' | 'topology' | 'membership' | 'replicator'
->
+export type SplitWarningDeps = Pick<Modules, 'clock' | 'throttledLog' | 'topology' | 'membership' | 'replicator'>
 
 /** Members that were lost at about the same time. */
 interface Loss {
@@ -106,11 +103,11 @@ export class SplitWarning {
 
   #reportLoss(): void {
     const { throttledLog, membership } = this.#deps
-    const { view, peers } = membership
+    const { view, peers, quorum } = membership
     const { members, lost } = this.#loss as Loss
     this.#loss = undefined
     const missing = [...lost.values()].filter(({ id }) => !isPresentIn(view, id))
-    const haveEnded = missing.every(({ id }) => peers.hasExited(id))
+    const haveEnded = missing.every(({ id }) => quorum.hasExited(id))
     const isOrdinary = missing.length < 2 && missing.every(({ id }) => peers.isRefusing(id))
     const remaining = withKeys(view.present()).length
     const isLarge = (members - remaining) * 2 >= members
@@ -127,10 +124,9 @@ export class SplitWarning {
   }
 
   #costOfSplit(): string {
-    const { minMembers } = this.#deps.settings
-    return this.#deps.membership.view.listening().length < minMembers
-      ? `Calls fail here until ${minMembers} members are here (minMembers).`
-      : 'If the network is broken, both sides take writes, and later only the last write of each key stays. With the option minMembers, the smaller side refuses calls instead.'
+    const { isRequired, isHeld } = this.#deps.membership.quorum
+    if (isRequired) return isHeld ? 'This side has the quorum, and keeps serving.' : 'This side has no quorum.'
+    return 'If the network is broken, both sides take writes, and later only the last write of each key stays. With the option witness, only one side serves.'
   }
 
   #beginReunion(): Reunion {
@@ -162,7 +158,7 @@ function withKeys(records: readonly MemberRecord[]): MemberRecord[] {
   return records.filter(({ weight }) => weight > 0)
 }
 
-function listOf(names: readonly string[]): string {
+export function listOf(names: readonly string[]): string {
   const more = names.length > NAMES_MAX ? ` and ${names.length - NAMES_MAX} more` : ''
   return `${names.toSorted().slice(0, NAMES_MAX).join(', ')}${more}`
 }

@@ -33,7 +33,7 @@ export class ResignationNotifier {
   notify(lost: readonly number[]): void {
     const { partitionAt, topology } = this.#deps
     // After a stall, or on the smaller side of a split, another primary may have made later changes.
-    if (!topology.isCertain() || !topology.hasMinMembers()) return
+    if (!topology.isCertain() || !topology.isQuorumConfirmed()) return
     const bySuccessor = new Map<PeerId, Partition[]>()
     for (const partition of lost.map(partitionAt)) {
       const successor = topology.primaryOf(partition.number)

@@ -21,6 +21,7 @@ const NO_ANSWER_CODES: ReadonlySet<string> = new Set([
   'ERR_MESH_UNAVAILABLE',
   'ERR_MESH_TIMEOUT',
   'ERR_MESH_OVERLOADED',
+  'ERR_MESH_NO_QUORUM',
   'ERR_MESH_LEFT'
 ])
 
@@ -29,7 +30,7 @@ export function listOf(names: Names, members: readonly PeerId[]): string {
 }
 
 /**
- * True if the mesh gave no answer: it was unreachable, late or overloaded, or this member has left. An error of the
+ * True if the mesh gave no answer: it was unreachable, late or overloaded, or this member has no quorum or has left. An error of the
  * loader counts as an answer.
  */
 export function isNoAnswer(error: unknown): boolean {
@@ -86,10 +87,10 @@ export function noDataMember({ name }: About): MeshError {
 
 /** For a write that depends on the old value, whose replicas are all lost (requests.md Q8). */
 function replicasLost({ name }: About, { leftMs }: MessageOf<'replicasLost'>): MeshError {
-  const seconds = Math.ceil(leftMs / 1_000)
+  const otherwise = Number.isFinite(leftMs) ? `in ${Math.ceil(leftMs / 1_000)} s` : 'when all of them have stopped'
   return new MeshError(
     'ERR_MESH_UNAVAILABLE',
-    `All members that held the key were lost a moment ago (cache '${name}'). They may only be cut off, and this write would then replace their value. Nothing was done. Try again: this ends when one of them is back, or in ${seconds} s. To start anew at once, set or delete the key, or reset the counter.`,
+    `All members that held the key were lost a moment ago (cache '${name}'). They may only be cut off, and this write would then replace their value. Nothing was done. Try again: this ends when one of them is back, or ${otherwise}. To start anew at once, set or delete the key, or reset the counter.`,
     { cache: name }
   )
 }

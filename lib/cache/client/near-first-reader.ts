@@ -35,7 +35,8 @@ export class NearFirstReader {
   }
 
   #entryOf(definition: CacheDefinition, encodedKey: string, from: From, copy?: Copy): NearEntry | undefined {
-    const entry = from === 'primary' ? undefined : this.#nearOf(definition)?.entryOf(encodedKey, copy)
+    if (from === 'primary' || this.#readCoalescer.isBypassing) return undefined
+    const entry = this.#nearOf(definition)?.entryOf(encodedKey, copy)
     if (entry !== undefined) this.#readCoalescer.noteSeen(definition, entry)
     return entry
   }

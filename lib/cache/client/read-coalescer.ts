@@ -58,6 +58,11 @@ export class ReadCoalescer {
     return this.#deps.decodePacer.waitingCallers > 0
   }
 
+  /** True while this member has no quorum. Reads then ignore every copy in this process, and call their loader. */
+  get isBypassing(): boolean {
+    return !this.#deps.topology.hasQuorum()
+  }
+
   /**
    * Reads a key from the local store if this member is its primary. The bytes are a view into the store, so decode them
    * within this turn.
@@ -66,6 +71,7 @@ export class ReadCoalescer {
     const { primary, topology, monotonicReads } = this.#deps
     const { self } = topology
     if (topology.primaryOfKey(namespace, encodedKey) !== self || !topology.isReachable(self)) return undefined
+    if (!topology.isQuorumConfirmed()) return undefined
     const found = primary.plainValue(namespace, encodedKey)
     if (found === undefined) return undefined
     counters.reads.local++

@@ -7,6 +7,7 @@
 import type { Stats } from '../../base/observe/stats.ts'
 import type { Random } from '../../base/ports/runtime.ts'
 import { type Address, DIAL_STEP_MS_MAX, type PeerId } from '../../base/ports/transport.ts'
+import type { WitnessRow } from '../../base/ports/witness.ts'
 import type { MemberFields, MembershipMessage } from '../rpc/messages.ts'
 import { PeerState } from './peer-state.ts'
 import { isPresent, type MemberRecord, NOBODY, recordHashOf, supersedes, type View } from './view.ts'
@@ -59,6 +60,17 @@ export type Effect =
   | { type: 'declaredDead'; wasAsleep: boolean }
   /** This member trusts its view again. `isLeftBehind`: it stopped waiting for a view sync (membership.md M6). */
   | { type: 'certain'; isLeftBehind: boolean }
+  /** This member has gained or lost its quorum. */
+  | { type: 'quorumChanged' }
+  /** The quorum is confirmed, and may not have been a moment ago. Waiting calls may continue. */
+  | { type: 'quorumConfirmed' }
+  | { type: 'witnessExchange'; exchange: WitnessExchange }
+
+/** What a member changes at its witness, before it reads all rows. */
+export interface WitnessExchange {
+  readonly writes: readonly WitnessRow[]
+  readonly removals: readonly string[]
+}
 
 export class MemberTable {
   readonly peerStates = new Map<PeerId, PeerState>()

@@ -127,7 +127,7 @@ function asCached({ store }: Modules, write: PendingWrite): OpenWrite {
 
 /**
  * Reports an abandoned token. A primary applies that directly, because a request could be refused if the death of the
- * caller has left too few members (`minMembers`).
+ * caller has left too few members for a quorum.
  */
 function reportAbandoned(modules: Modules, write: OpenWrite): Promise<void> | undefined {
   const { namespace, key, partition, stamp } = write

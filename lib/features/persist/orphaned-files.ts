@@ -32,8 +32,8 @@ export class OrphanedFiles {
     if (clock.monotonic() < this.#nextSweepMs) return
     // Calls must not pile up on a disk that hangs.
     this.#nextSweepMs = Number.POSITIVE_INFINITY
-    // A mesh below `minMembers` may be waiting for exactly these files, so their retention time starts over.
-    if (!topology.hasMinMembers()) this.#keptUntilMs = undefined
+    // A mesh without a quorum may be waiting for exactly these files, so their retention time starts over.
+    if (!topology.hasQuorum()) this.#keptUntilMs = undefined
     else await this.#sweep().catch(err => log.debug({ err }, 'orphaned files stay until the next try'))
     this.#nextSweepMs = clock.monotonic() + SWEEP_EVERY_MS
   }

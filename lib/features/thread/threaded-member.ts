@@ -18,7 +18,9 @@ import type { DiscoverySource, Remake } from '../../base/ports/discovery.ts'
 import { isDebugEnabled } from '../../base/ports/runtime.ts'
 import type { Thread } from '../../base/ports/thread.ts'
 import type { Address, PeerId } from '../../base/ports/transport.ts'
+import type { WitnessRow } from '../../base/ports/witness.ts'
 import { errorText } from '../../base/thrown.ts'
+import type { WitnessExchange } from '../../cluster/membership/member-table.ts'
 import type { Ports } from '../../member/build-context.ts'
 import type { MakeFeature } from '../../member/build-member.ts'
 import type { LeaveTime } from '../../member/leave.ts'
@@ -32,6 +34,7 @@ const CLOSE_MS_MAX = 3_000
 /** The thread reports twice a second. It counts as hung after this many consecutive checks without a report. */
 const SILENT_CHECKS_MAX = 5
 const CHECK_EVERY_MS = 1_000
+const VOTERS_MS_MAX = 1_000
 const NOTHING: Rebalanced = { partitions: 0, records: 0, bytes: 0 }
 const FINE: HealthCheck = { ok: true, reasons: [] }
 const HANGS: HealthCheck = {
@@ -47,18 +50,21 @@ export type ThreadAnswers = {
    * that the application has discovered.
    */
   make(init: {
-    readonly settings: Omit<MeshSettings, 'log' | 'classes' | 'sources' | 'regions'>
+    readonly settings: Omit<MeshSettings, 'log' | 'classes' | 'sources' | 'regions' | 'witness'>
     readonly sources: readonly Remake[]
     readonly regions: readonly (readonly [string, readonly Remake[]])[]
     readonly application: readonly Address[]
     readonly named: readonly Address[]
     readonly mailbox: Mailbox
+    readonly hasWitness: boolean
     /** The application's logger accepts debug lines. */
     readonly logsDebug: boolean
   }): Promise<PeerId>
   join(options: undefined): Promise<Health>
   ready(options: ReadyOptions): Promise<void>
   leave(time: LeaveTime): Promise<LeaveResult>
+  /** The result of the thread's `witnessExchange`. Without rows, it has failed. */
+  witnessAnswered(answer: { readonly rows: readonly WitnessRow[] | undefined }): Promise<void>
 }
 
 export interface ThreadMessage {
@@ -68,6 +74,8 @@ export interface ThreadMessage {
   readonly storeBytes?: number
   /** The mailbox has new messages. */
   readonly hasMail?: boolean
+  /** The thread votes for the process, but only the application has the witness and its connection. */
+  readonly witnessExchange?: WitnessExchange
   readonly line?: { readonly level: 'debug' | 'warn' | 'error'; readonly fields: object; readonly message: string }
 }
 
@@ -97,6 +105,7 @@ export class ThreadedMember extends LocalMember {
     classes: _classes,
     sources: all,
     regions: others,
+    witness,
     ...settings
   }: MeshSettings): Promise<void> {
     const remakesOf = (sources: readonly DiscoverySource[]): Remake[] => sources.flatMap(({ remake }) => remake ?? [])
@@ -114,10 +123,15 @@ export class ThreadedMember extends LocalMember {
       application,
       named,
       mailbox,
+      hasWitness: witness !== undefined,
       logsDebug: isDebugEnabled(this.modules.log)
     })
     this.#threadHealth = await this.#thread.request('join', undefined)
     this.#checkLater()
+    // The list of voters that gave the thread its quorum may still be on its way here.
+    const { clock } = this.modules
+    if (witness !== undefined && this.#threadHealth.ready.ok)
+      await waitUntil(clock, clock.monotonic() + VOTERS_MS_MAX, () => this.hasQuorum)
   }
 
   /**
@@ -131,13 +145,22 @@ export class ThreadedMember extends LocalMember {
     })
   }
 
-  receive({ health = this.#threadHealth, held = this.#threadHeld, storeBytes, hasMail, line }: ThreadMessage): void {
+  receive(message: ThreadMessage): void {
+    const { health = this.#threadHealth, held = this.#threadHeld, storeBytes, hasMail, witnessExchange, line } = message
     this.#silentChecks = 0
     this.#threadHealth = health
     this.#threadHeld = held
     if (storeBytes !== undefined) this.modules.memoryBudget.setThreadStoreBytes(storeBytes)
     if (hasMail) this.#mailboxReader.notified()
     if (line !== undefined) this.modules.log[line.level](line.fields, line.message)
+    if (witnessExchange !== undefined) void this.#exchangeForThread(witnessExchange)
+  }
+
+  /** The channel logs a failure, and `#threadEnded` reports a thread that can no longer receive the result. */
+  async #exchangeForThread(exchange: WitnessExchange): Promise<void> {
+    const [result] = await Promise.allSettled([this.modules.witness?.exchange(exchange)])
+    const rows = result.status === 'fulfilled' ? result.value : undefined
+    await Promise.allSettled([this.#thread.request('witnessAnswered', { rows })])
   }
 
   override get state(): Mesh['state'] {

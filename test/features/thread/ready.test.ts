@@ -18,7 +18,8 @@ function threadOf(t: Cluster): Thread<ThreadAnswers> {
     make: async () => member.id,
     join: async () => member.health(),
     ready: options => member.ready(options),
-    leave: time => member.leaveWithin(time)
+    leave: time => member.leaveWithin(time),
+    witnessAnswered: () => Promise.reject(new Error('This mesh has no witness.'))
   }
   let isStopped = false
   return {

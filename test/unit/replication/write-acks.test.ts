@@ -5,15 +5,19 @@ import { WriteAcks, type WriteAcksDeps } from '../../../lib/replication/write-ac
 import { ManualClock } from '../cluster/rpc/manual-clock.ts'
 
 it('a write from the smaller side of a split is confirmed only when the returned members have told their logs', () => {
-  let hasMinMembers = false
-  const topology = { replicasOf: () => ['self', 'backup'], isSuspect: () => false, hasMinMembers: () => hasMinMembers }
+  let isConfirmed = false
+  const topology = {
+    replicasOf: () => ['self', 'backup'],
+    isSuspect: () => false,
+    isQuorumConfirmed: () => isConfirmed
+  }
   const acks = new WriteAcks({ topology, clock: new ManualClock() } as unknown as WriteAcksDeps)
   const partition = { role: 'primary', isComplete: true, progressTracker: { ackedPositionOf: () => 1 } }
   const onEnd = vi.fn()
   const write = { namespace: 'carts', key: 'k', backups: 1, backupAcks: 1, position: 1 }
   acks.begin(partition as unknown as Partition, write, 5_000, onEnd, () => {})
 
-  hasMinMembers = true
+  isConfirmed = true
   partition.isComplete = false
   acks.changed()
   expect(onEnd).not.toHaveBeenCalled()
@@ -24,7 +28,11 @@ it('a write from the smaller side of a split is confirmed only when the returned
 })
 
 it('writes that wait for a silent follower are not checked one by one, hold up no others, and move in order', () => {
-  const topology = { replicasOf: () => ['self', 'quick', 'silent'], isSuspect: () => false, hasMinMembers: () => true }
+  const topology = {
+    replicasOf: () => ['self', 'quick', 'silent'],
+    isSuspect: () => false,
+    isQuorumConfirmed: () => true
+  }
   const acks = new WriteAcks({ topology, clock: new ManualClock() } as unknown as WriteAcksDeps)
   let held = 0
   const ackedPositionOf = vi.fn((id: string) => (id === 'quick' ? held : 0))

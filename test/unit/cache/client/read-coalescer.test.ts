@@ -32,7 +32,8 @@ function coalescerWith(answers: Partial<Topology>, primary: PendingReadDeps['pri
     partitionOf: () => 0,
     responsivenessOf: () => 'prompt',
     isReachable: () => true,
-    hasMinMembers: () => true,
+    hasQuorum: () => true,
+    isQuorumConfirmed: () => true,
     ...answers
   })
   return new ReadCoalescer(

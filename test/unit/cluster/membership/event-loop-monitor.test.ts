@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { EventLoopMonitor } from '../../../../lib/cluster/membership/event-loop-monitor.ts'
-import { TICK_EVERY_MS } from '../../../../lib/cluster/membership/protocol.ts'
+import { TICK_EVERY_MS } from '../../../../lib/cluster/membership/peer-state.ts'
 import { ManualClock } from '../rpc/manual-clock.ts'
 
 /** A monitor with the ticks of a membership. */

@@ -26,7 +26,8 @@ export class TestMember {
       random: seededRandom(1),
       stats: this.stats,
       nowMs: this.nowMs,
-      minMembers
+      quorum: minMembers,
+      hasRecords: () => false
     })
   }
 

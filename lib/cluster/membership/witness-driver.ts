@@ -1,0 +1,64 @@
+/**
+ * Connects the membership protocol to the witness. It performs the exchanges that the protocol requests, offers the
+ * addresses in the rows to discovery, and removes the row of this member when that stops.
+ */
+import { within } from '../../base/async.ts'
+import { isMeshError } from '../../base/errors.ts'
+import type { DiscoverySource } from '../../base/ports/discovery.ts'
+import type { Clock } from '../../base/ports/runtime.ts'
+import type { Address, PeerId } from '../../base/ports/transport.ts'
+import { FIND_MS_MAX } from '../discovery/sources.ts'
+import type { WitnessExchange } from './member-table.ts'
+import type { MembershipEvent } from './protocol.ts'
+import type { VoterMajority } from './voter-majority.ts'
+import type { WitnessChannel } from './witness-client.ts'
+
+export interface WitnessDriverDeps {
+  readonly witness: WitnessChannel
+  readonly clock: Clock
+  readonly voterMajority: Pick<VoterMajority, 'poller' | 'canVote'>
+  readonly step: (event: MembershipEvent) => void
+}
+
+export class WitnessDriver implements DiscoverySource {
+  readonly name = 'witness'
+  readonly #deps: WitnessDriverDeps
+  /** Resolves when the first exchange has ended, with its error if it has failed. */
+  readonly #firstExchange = Promise.withResolvers<unknown>()
+
+  constructor(deps: WitnessDriverDeps) {
+    this.#deps = deps
+  }
+
+  /** The channel has logged a failure already. */
+  perform(exchange: WitnessExchange): void {
+    const { witness, step } = this.#deps
+    const ended = (event: MembershipEvent, error?: unknown): void => {
+      this.#firstExchange.resolve(error)
+      step(event)
+    }
+    witness.exchange(exchange).then(
+      rows => ended({ type: 'witnessAnswered', rows }),
+      (error: unknown) => ended({ type: 'witnessFailed' }, error)
+    )
+  }
+
+  async find(): Promise<readonly Address[]> {
+    await this.#firstExchange.promise
+    return this.#deps.voterMajority.poller.rows.addresses
+  }
+
+  /** Throws if the witness reports a wrong setup, such as a missing table. A witness that is down is no error. */
+  async checkSetup(): Promise<void> {
+    const error = await within(this.#deps.clock, FIND_MS_MAX, this.#firstExchange.promise)
+    if (isMeshError(error, 'ERR_MESH_OPTION')) throw error
+  }
+
+  /** If the row cannot be removed, it expires. */
+  async stop(self: PeerId): Promise<void> {
+    const { witness, clock, voterMajority } = this.#deps
+    if (voterMajority.canVote && voterMajority.poller.isCurrent)
+      await within(clock, FIND_MS_MAX, Promise.allSettled([witness.exchange({ writes: [], removals: [self] })]))
+    witness.close()
+  }
+}

@@ -1,0 +1,90 @@
+/**
+ * Schedules the exchanges of this member with the witness, and keeps their results. An exchange writes some rows,
+ * removes others, and then reads all of them. One is in flight at a time, and `witness-client.ts` performs it.
+ */
+import type { WitnessRow } from '../../base/ports/witness.ts'
+import type { MemberTable } from './member-table.ts'
+import { memberRow, RENEW_EVERY_MS, RowWatcher, type VoterList, votersIn, votersRow } from './witness-rows.ts'
+
+/** The interval while a voter is missing or the witness fails, so that changes are noticed in time. */
+const URGENT_EVERY_MS = 500
+/** A witness that takes longer for an exchange counts as slow. */
+const SLOW_MS = 2_000
+const REMOVALS_MAX = 4
+
+export interface ExchangePlan {
+  /** A list of voters to write. */
+  readonly voters: VoterList | undefined
+  readonly isUrgent: boolean
+  readonly removesExpired: boolean
+}
+
+export class WitnessPoller {
+  readonly rows = new RowWatcher()
+  /** The version of the list of voters at the last read. Undefined before the first one. */
+  storedVersion: number | undefined
+  /** The start of the first exchange that has failed since the last answer. */
+  failingSinceMs: number | undefined
+  readonly #memberTable: MemberTable
+  /** Only a member with keys has a row. The others just read. */
+  readonly #hasRow: boolean
+  #rowVersion = 0
+  #beganAtMs = Number.NEGATIVE_INFINITY
+  #isInFlight = false
+  #wasSlow = false
+  #wroteVoters = false
+
+  constructor(memberTable: MemberTable, hasRow: boolean) {
+    this.#memberTable = memberTable
+    this.#hasRow = hasRow
+  }
+
+  /** True if the last exchange has succeeded. */
+  get isCurrent(): boolean {
+    return this.storedVersion !== undefined && this.failingSinceMs === undefined
+  }
+
+  /** True if the witness fails or is slow. */
+  isUnavailable(nowMs: number): boolean {
+    const isLate = this.#isInFlight && nowMs - this.#beganAtMs > SLOW_MS
+    return this.failingSinceMs !== undefined || this.#wasSlow || isLate
+  }
+
+  /** Starts an exchange if one is due. A list of voters is written at once, unless that would be a loop of retries. */
+  poll({ voters, isUrgent, removesExpired }: ExchangePlan, nowMs: number): void {
+    const isFailing = this.failingSinceMs !== undefined
+    const everyMs = isUrgent || isFailing || voters !== undefined ? URGENT_EVERY_MS : RENEW_EVERY_MS
+    const isDue = nowMs - this.#beganAtMs >= everyMs || (voters !== undefined && !isFailing && !this.#wroteVoters)
+    if (this.#isInFlight || !isDue) return
+    this.#isInFlight = true
+    this.#beganAtMs = nowMs
+    this.#wroteVoters = voters !== undefined
+    // The own row comes first, because a voter without a row counts as one that has left.
+    const writes = [...(this.#hasRow ? [this.#renewal()] : []), ...(voters === undefined ? [] : [votersRow(voters)])]
+    const removals = removesExpired ? this.rows.expiredIds.slice(0, REMOVALS_MAX) : []
+    this.#memberTable.emit({ type: 'witnessExchange', exchange: { writes, removals } })
+  }
+
+  /** Returns the stored list of voters. */
+  answered(rows: readonly WitnessRow[], nowMs: number): VoterList {
+    const voters = votersIn(rows)
+    this.#isInFlight = false
+    this.#wasSlow = nowMs - this.#beganAtMs > SLOW_MS
+    this.failingSinceMs = undefined
+    this.storedVersion = voters.version
+    this.rows.read(rows, nowMs)
+    return voters
+  }
+
+  failed(): void {
+    this.#isInFlight = false
+    this.failingSinceMs ??= this.#beganAtMs
+    this.rows.failed()
+  }
+
+  #renewal(): WitnessRow {
+    const { self } = this.#memberTable
+    this.#rowVersion = Math.max(this.#rowVersion, this.rows.versionOf(self.id)) + 1
+    return memberRow(self, this.#rowVersion)
+  }
+}
