@@ -1,8 +1,10 @@
 /** Warns the operator while this process has no quorum, and if only the other members have a witness. */
 import type { Cancel } from '../base/ports/runtime.ts'
+import type { Membership } from '../cluster/membership/membership.ts'
+import type { WitnessChannel } from '../cluster/membership/witness-client.ts'
+import type { Context } from '../cluster/topology/context.ts'
 import type { Topology } from '../cluster/topology/topology.ts'
-import type { Modules } from './build-member.ts'
-import { listOf } from './split-warning.ts'
+import { listOf } from './name-list.ts'
 
 /** A process may start without a quorum, until others have started or old rows have expired. */
 const START_MS = 15_000
@@ -11,14 +13,14 @@ const SETTLE_MS = 1_000
 const REPEAT_MS = 60_000
 const QUIET_MS = 3_600_000
 
-type Deps = Pick<
-  Modules,
-  'clock' | 'links' | 'log' | 'throttledLog' | 'membership' | 'settings' | 'topology' | 'witness'
->
+interface Deps extends Pick<Context, 'clock' | 'links' | 'log' | 'throttledLog' | 'topology'> {
+  readonly membership: Pick<Membership, 'quorum' | 'quorumChanged' | 'self'>
+  readonly witness: WitnessChannel | undefined
+}
 
 export function warnOfQuorum(deps: Deps): void {
   if (deps.membership.quorum.isRequired) warnWhileLacking(deps)
-  if (deps.witness === undefined && deps.settings.weight > 0) warnOfMissingWitness(deps)
+  if (deps.witness === undefined && deps.membership.self.nextWeight > 0) warnOfMissingWitness(deps)
 }
 
 /** Says why this member has no quorum, and whom it misses. It continues a sentence that begins with "because". */

@@ -20,12 +20,12 @@ import { isPresentIn, type MemberRecord, type ViewChanges } from '../cluster/mem
 import { cacheNameOf } from '../cluster/topology/cache-definition.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { Modules } from './build-member.ts'
+import { listOf } from './name-list.ts'
 
 /** Members of the other side of a split are suspected or dead within this time. */
 const TOGETHER_MS = 5_000
 /** Both sides meet within this time, and have compared their records soon after. */
 const SETTLE_MS = 5_000
-const NAMES_MAX = 5
 /** Maximum number of lost writes that are counted. */
 const WRITES_MAX = 10_000
 
@@ -156,11 +156,6 @@ export class SplitWarning {
 
 function withKeys(records: readonly MemberRecord[]): MemberRecord[] {
   return records.filter(({ weight }) => weight > 0)
-}
-
-export function listOf(names: readonly string[]): string {
-  const more = names.length > NAMES_MAX ? ` and ${names.length - NAMES_MAX} more` : ''
-  return `${names.toSorted().slice(0, NAMES_MAX).join(', ')}${more}`
 }
 
 export function countOf(members: number): string {

@@ -61,6 +61,17 @@ export class Paths {
     return latestFirst[members - 1] ?? 0
   }
 
+  /** Since then, no member has been within reach of both of these, so they are on two sides. */
+  apartSinceMs(one: number, other: number): number {
+    const ofOther = this.#noteReached(other)
+    return Math.max(0, ...[...this.#noteReached(one)].map(([third, ms]) => Math.min(ms, ofOther.get(third) ?? 0)))
+  }
+
+  /** The members that this one has reached after that time, itself included. */
+  sideOf(one: number, sinceMs: number): number[] {
+    return [...this.#noteReached(one)].filter(([, ms]) => ms > sinceMs).map(([other]) => other)
+  }
+
   #noteReached(one: number): ReadonlyMap<number, number> {
     const reachedMs = this.#reachedMs.get(one) ?? new Map<number, number>()
     for (const other of this.#reachedFrom(one)) reachedMs.set(other, this.#cluster().now)

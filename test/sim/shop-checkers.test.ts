@@ -84,7 +84,7 @@ describe('the checker of the shop', () => {
     const checker = shopKeepsAll(
       history,
       { splits, wasOneCleanSplit: () => isClean },
-      { pressure: false, longSplits: false, minMembers: false }
+      { pressure: false, longSplits: false, minMembers: false, witness: false }
     )
     const fields = { cache, key: 'k', member: 0 } as const
     checker.callEnded?.({ ...fields, kind: 'update', wrote: 7, acks: 1, backups: 1, beganMs: endedMs - 10, endedMs })

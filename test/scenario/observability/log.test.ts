@@ -78,7 +78,7 @@ describe('the warnings of a split', () => {
   const KEYS = times(400, i => `key-${i}`)
   const CRASH = 'Check them, the network and its MTU. If they have crashed, values that only they had are lost.'
   const SPLIT =
-    'If the network is broken, both sides take writes, and later only the last write of each key stays. With the option minMembers, the smaller side refuses calls instead.'
+    'If the network is broken, both sides take writes, and later only the last write of each key stays. With the option witness, only one side serves.'
 
   /** Starts members that all declare the cache 'carts', and collects the warnings of each. */
   async function warningMesh(size: number, seed: number, minMembers = 1) {
@@ -158,14 +158,15 @@ describe('the warnings of a split', () => {
     expect(after).not.toHaveBeenCalled()
   })
 
-  it('say that calls fail, if minMembers has that effect', async () => {
+  it('say that a process has no quorum, and whom it misses', async () => {
     const { t, warned } = await warningMesh(3, 9465, 2)
     t.cut([0], [1, 2])
     await t.run('10s')
     const names = 'member-1[2], member-2[3]'
     expect(warned()).toEqual([
       [
-        `CACHEMESH_MEMBERS_LOST: this process cannot reach 2 of 3 members any more: ${names}. ${CRASH} Calls fail here until 2 members are here (minMembers).`
+        `CACHEMESH_NO_QUORUM: this process has no quorum, because it needs 2 members (minMembers) and is in contact with 1, clients not counted. It misses ${names}. Its reads bypass the cache, and its writes fail. Check that the other processes run, and can be reached from here.`,
+        `CACHEMESH_MEMBERS_LOST: this process cannot reach 2 of 3 members any more: ${names}. ${CRASH} This side has no quorum.`
       ],
       [],
       []

@@ -8,8 +8,8 @@ import { type Checker, type ClientCall, Violation } from './checker.ts'
  * A `get` with a healthy loader never fails because of the mesh, because the caller can load by itself (Q4). Judged are
  * pages that nobody has read, and the loaded cache if its origin is healthy.
  *
- * A read may fail if its caller gave up, or if the member was starting, leaving or paused. With fewer than `minMembers`, it
- * refuses all calls.
+ * A read may fail if its caller gave up, or if the member was starting, leaving or paused. Without a quorum, it bypasses the
+ * cache.
  */
 export function loadersAreEnough(
   paths: Pick<Paths, 'openSinceMs'>,
@@ -21,7 +21,7 @@ export function loadersAreEnough(
   return {
     callEnded: call => {
       const { cache, key, member, beganMs, endedMs, failed } = call
-      if (failed === undefined || !isJudged(call) || mayFail(call)) return
+      if (failed === undefined || !isJudged(call) || failed.includes(GAVE_UP)) return
       if (paths.openSinceMs(member, member) >= beganMs) return
       throw new Violation(
         'a loader is enough',
@@ -29,8 +29,4 @@ export function loadersAreEnough(
       )
     }
   }
-}
-
-export function mayFail({ failed = '' }: ClientCall): boolean {
-  return failed.includes(GAVE_UP) || failed === 'ERR_MESH_NO_QUORUM'
 }

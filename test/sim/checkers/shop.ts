@@ -33,14 +33,14 @@ interface Acked extends ClientCall {
  * - Carts and counters may lose changes of one side, made during a split or just before it.
  * - A process that starts in a split and meets nobody knows of no loss (Q8). It begins a cart or a counter anew.
  * - A member may pause before it has copied a change. That is like a crash, unless a backup has acknowledged the change.
- * - With `minMembers`, no such change is lost if all backups have confirmed it.
+ * - With a quorum, no such change is lost if all backups have confirmed it.
  * - Wish lists may lose them too, unless there was only one split and its sides did not change.
  * - A value that is renewed during a clear may survive if its key moves at that moment.
  */
 export function shopKeepsAll(
   history: MeshHistory,
   paths: Pick<Paths, 'splits' | 'wasOneCleanSplit'>,
-  { pressure, longSplits, minMembers }: Pick<Knobs, 'pressure' | 'longSplits' | 'minMembers'>
+  { pressure, longSplits, minMembers, witness }: Pick<Knobs, 'pressure' | 'longSplits' | 'minMembers' | 'witness'>
 ): Checker {
   const changes = new Map<string, Acked[]>()
   const { losses } = history
@@ -65,7 +65,7 @@ export function shopKeepsAll(
     if (longSplits && losses.longSeparations(beganMs, untilMs, SHORT_TOMBSTONE_MS).length > 0) return false
     const isMerged = cache === 'wishes' && paths.wasOneCleanSplit(beganMs)
     // Only one side goes on, and it knows of each change that all backups have confirmed.
-    const isKnown = minMembers && acked === backups
+    const isKnown = (minMembers || witness) && acked === backups
     return cache === 'sessions' || isMerged || isKnown || !mayBeReplaced(change)
   }
 

@@ -32,8 +32,6 @@ function coalescerWith(answers: Partial<Topology>, primary: PendingReadDeps['pri
     partitionOf: () => 0,
     responsivenessOf: () => 'prompt',
     isReachable: () => true,
-    hasQuorum: () => true,
-    isQuorumConfirmed: () => true,
     ...answers
   })
   return new ReadCoalescer(

@@ -18,6 +18,8 @@ it.each([
       clock: new ManualClock(),
       log: noLog,
       region: '',
+      sources: [],
+      witness: undefined,
       pubsub: fake({ publish }),
       outbox: fake({ viewHash: 0, post: () => undefined }),
       links: fake({ clockRefusal, listen: () => {}, viewHashReceived: new Signal() })
