@@ -43,7 +43,7 @@ describe('the checker of reachable values', () => {
     { minMembers = false, withMajorityMs = 0 } = {}
   ): void => {
     const paths = { openSinceMs, lastWithMs: () => withMajorityMs }
-    const knobs = { members: 3, minMembers }
+    const knobs = { members: 3, minMembers, witness: false }
     const checker = reachableValuesAreRead(paths, { wasInSync: () => isInSync }, () => holders, knobs)
     const call: ClientCall = { ...FAILED, cache: 'plain' }
     checker.callBegan?.(call)

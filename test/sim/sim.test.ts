@@ -8,9 +8,12 @@ import { SingleFlight } from '../../lib/cache/loading/single-flight.ts'
 import { Primary } from '../../lib/cache/primary/primary.ts'
 import { MemberTable } from '../../lib/cluster/membership/member-table.ts'
 import { Membership } from '../../lib/cluster/membership/membership.ts'
+import { VoterMajority } from '../../lib/cluster/membership/voter-majority.ts'
+import { RowWatcher } from '../../lib/cluster/membership/witness-rows.ts'
 import { PARTITIONS } from '../../lib/cluster/placement/hash.ts'
 import { RpcClient } from '../../lib/cluster/rpc/client.ts'
 import type { MemberFields } from '../../lib/cluster/rpc/messages.ts'
+import { Topology } from '../../lib/cluster/topology/topology.ts'
 import { MovedWrites } from '../../lib/features/origin-writes/moved-writes.ts'
 import { WriteBehind } from '../../lib/features/origin-writes/write-behind.ts'
 import { DedupTable } from '../../lib/replication/dedup-table.ts'
@@ -66,6 +69,11 @@ describe('the simulator', () => {
     expect((await runSeed(seed, { knobs: { narrow: true, bulk: true } })).violation).toBeUndefined()
   })
 
+  withSeeds('finds no violation with a witness', { from: 1, count: 10 }, async seed => {
+    const knobs = { witness: true, split: true, longSplits: true }
+    expect((await runSeed(seed, { knobs })).violation).toBeUndefined()
+  })
+
   it('replays a seed event by event', async () => {
     const first = await runSeed(1)
     const second = await runSeed(1)
@@ -96,6 +104,25 @@ describe('the checkers find', { tags: ['long'] }, () => {
   it('a load that is stored although the key was deleted meanwhile', async () => {
     plant(SingleFlight.prototype, 'fence', () => {})
     await expectFound(/^(no stale read|versions rise)/, { slowOrigin: true, deletes: true })
+  })
+
+  it('a member that takes the rows of the others for expired while they run', async () => {
+    plant(RowWatcher.prototype, 'renewedAtMs', () => undefined)
+    await expectFound(/^one side serves/, { witness: true, split: true, longSplits: true, sets: true })
+  })
+
+  it('a mesh that loses its quorum with the witness', async () => {
+    const { isEnough } = VoterMajority.prototype
+    plant(VoterMajority.prototype, 'isEnough', function (this: VoterMajority, ...counts) {
+      return this.poller.isCurrent && isEnough.apply(this, counts)
+    })
+    await expectFound(/^a whole mesh serves/, { witness: true, witnessFaults: true })
+  })
+
+  it('a smaller side that answers from its own records', async () => {
+    plant(Topology.prototype, 'isQuorumConfirmed', () => true)
+    plant(Topology.prototype, 'hasQuorum', () => true)
+    await expectFound(/^the smaller side refuses/, { minMembers: true, split: true, longSplits: true })
   })
 
   it('a clock that gives the same version twice', async () => {

@@ -16,6 +16,7 @@ const AROUND: Surroundings = {
   defaultDiscovery: () => ({ name: 'local', find: () => [] })
 }
 const SECRET = 'x'.repeat(32)
+const WITNESS = { connect: () => Promise.reject(new Error('not used')) }
 
 const mesh = (options: object, around: Partial<Surroundings> = {}) =>
   meshSettings(options as never, { ...AROUND, ...around })
@@ -25,6 +26,12 @@ describe('meshSettings', () => {
   it('names the member by its host name without the domain, and by its process id', () => {
     const nameOn = (host: string): string => mesh({ name: 'shop', host: 'node-a' }, { host }).memberName
     expect(['web-1.example.com', '10.0.0.5'].map(nameOn)).toEqual(['web-1[7]', '10.0.0.5[7]'])
+  })
+
+  it('takes a witness in place of discovery', () => {
+    expect(mesh({ name: 'shop', witness: WITNESS, listen: '0.0.0.0:7700', secret: SECRET }).sources).toEqual([])
+    expect(mesh({ name: 'shop', witness: WITNESS, listen: false }).weight).toBe(0)
+    expect(mesh({ name: 'shop', witness: WITNESS }, { soloBecause: 'a test' }).listen).toBe('127.0.0.1:0')
   })
 
   it('fills in the defaults, and freezes the result', () => {
@@ -74,6 +81,8 @@ describe('meshSettings', () => {
     [{ name: 's', minMembers: 0 }, 'to be a whole number from 1 to 1024, got 0 (number)'],
     [{ name: 's', minMembers: 2.5 }, 'Expected minMembers'],
     [{ name: 's', minMembers: 1_025 }, 'Expected minMembers'],
+    [{ name: 's', witness: 'postgres://db' }, 'Write witness: postgresWitness('],
+    [{ name: 's', witness: WITNESS, minMembers: 2 }, 'Expected minMembers to be missing if there is a witness'],
     [{ name: 's', tombstoneTtl: '9s' }, "to be at least '10s', got '9s' (string)"],
     [{ name: 's', transferRate: '63kb' }, "to be at least '64kb' a second, got '63kb'"],
     [{ name: 's', timeout: '1s' }, "Did you mean 'requestTimeout'?"],

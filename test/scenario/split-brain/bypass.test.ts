@@ -1,0 +1,104 @@
+/** A process without a quorum bypasses the cache: its reads call their loader, and store nothing. */
+import { describe, expect, it } from 'vitest'
+import type { Mesh } from '../../../lib/api/mesh.ts'
+import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
+import { errorOf, formed, mesh, times } from '../../support/scenario.ts'
+
+const KEYS = times(30, i => `key-${i}`)
+const LOAD_MS = 20
+const CONCURRENCY = 4
+
+class Database {
+  row = 'old'
+  loads = 0
+  running = 0
+  mostRunning = 0
+  isDown = false
+  readonly batches: (readonly string[])[] = []
+  t: Cluster | undefined
+
+  readonly load = async (): Promise<string> => {
+    this.loads++
+    this.mostRunning = Math.max(this.mostRunning, ++this.running)
+    await this.t?.sleep(LOAD_MS)
+    this.running--
+    if (this.isDown) throw new Error('the database is down')
+    return this.row
+  }
+
+  readonly loadMany = async (keys: readonly string[]): Promise<string[]> => {
+    this.batches.push(keys)
+    return keys.map(() => this.row)
+  }
+}
+
+function declare(member: Mesh, db: Database) {
+  return {
+    rows: member.cache('rows', { ttl: '1h', load: db.load, loadConcurrency: CONCURRENCY }),
+    batched: member.cache('batched', { ttl: '1h', loadMany: db.loadMany }),
+    plain: member.cache<string>('plain', { ttl: '1h' }),
+    cached: member.cached('cached', (_: string) => db.load(), { ttl: '1h' })
+  }
+}
+
+/** Member 0 has read all keys, so it has old values as a primary, as a backup and as near copies. */
+async function cutOff(quorum: Partial<ClusterOptions>) {
+  const db = new Database()
+  const t = await formed(3, { seed: 15_160, start: member => declare(member, db), ...quorum })
+  db.t = t
+  const caches = declare(mesh(t, 0), db)
+  const readAll = () => [caches.rows.getMany(KEYS), ...KEYS.map(key => caches.cached(key))]
+  await t.until(Promise.all([...readAll(), caches.plain.setMany(KEYS.map(key => [key, 'old']))]))
+  await t.until(Promise.all(readAll()))
+  t.cut([0], [1, 2], 'refuse')
+  while (mesh(t, 0).hasQuorum) await t.world.step()
+  Object.assign(db, { row: 'new', loads: 0, mostRunning: 0 })
+  return { t, db, ...caches }
+}
+
+describe.each([
+  ['a witness', { witness: true }],
+  ['minMembers', { options: { minMembers: 2 } }]
+])('without the quorum of %s', (_, quorum) => {
+  it('every kind of read gets its value from the loader', async () => {
+    const { t, db, rows, plain, cached } = await cutOff(quorum)
+    const reads = [
+      ...KEYS.map(key => rows.get(key)),
+      ...KEYS.map(key => rows.getEntry(key).then(entry => entry?.value)),
+      ...KEYS.map(key => plain.getOrSet(key, db.load)),
+      ...KEYS.map(key => cached(key)),
+      rows.getMany(KEYS),
+      plain.getOrSetMany(KEYS, db.loadMany)
+    ]
+    expect(new Set((await t.until(Promise.all(reads))).flat())).toEqual(new Set(['new']))
+  })
+
+  it('callers share a load in flight, without any wait for the mesh, and nothing is kept', async () => {
+    const { t, db, rows } = await cutOff(quorum)
+    const { records } = mesh(t, 0).stats()
+    await t.until(Promise.all(times(10, () => rows.get('unread'))), LOAD_MS + 1)
+    db.row = 'newer'
+    expect([db.loads, await t.until(rows.get('unread'))]).toEqual([1, 'newer'])
+    expect(mesh(t, 0).stats().records).toBe(records)
+  })
+
+  it('loads keep their limit, and their batches', async () => {
+    const { t, db, rows, batched } = await cutOff(quorum)
+    await t.until(Promise.all([...KEYS.map(key => rows.get(key)), batched.getMany(KEYS)]))
+    expect([db.mostRunning, db.batches]).toEqual([CONCURRENCY, [KEYS]])
+  })
+
+  it('a failed load fails its read', async () => {
+    const { t, db, rows } = await cutOff(quorum)
+    db.isDown = true
+    expect(await errorOf(t, rows.get('key-0'))).toMatchObject({ code: 'ERR_MESH_LOAD' })
+  })
+
+  it('a write, and a read without a loader, fail at once', async () => {
+    const { t, plain } = await cutOff(quorum)
+    const beganMs = t.now
+    for (const call of [() => plain.set('key-0', 'new'), () => plain.get('key-0')])
+      expect(await errorOf(t, call())).toMatchObject({ code: 'ERR_MESH_NO_QUORUM' })
+    expect(t.now).toBe(beganMs)
+  })
+})
