@@ -1,6 +1,7 @@
 /** A process without a quorum bypasses the cache: its reads call their loader, and store nothing. */
 import { describe, expect, it } from 'vitest'
 import type { Mesh } from '../../../lib/api/mesh.ts'
+import { expressStore } from '../../../lib/integrations/rate-limit.ts'
 import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
 import { errorOf, formed, mesh, times } from '../../support/scenario.ts'
 
@@ -92,6 +93,13 @@ describe.each([
     const { t, db, rows } = await cutOff(quorum)
     db.isDown = true
     expect(await errorOf(t, rows.get('key-0'))).toMatchObject({ code: 'ERR_MESH_LOAD' })
+  })
+
+  it('a rate limit counts in this process', async () => {
+    const { t } = await cutOff(quorum)
+    const limit = expressStore(mesh(t, 0), 'api')
+    await t.until(limit.increment('ada'))
+    expect(await t.until(limit.increment('ada'))).toMatchObject({ totalHits: 2 })
   })
 
   it('a write, and a read without a loader, fail at once', async () => {

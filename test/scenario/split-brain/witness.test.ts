@@ -165,6 +165,18 @@ describe('a split', () => {
     expect(serving(t)).toEqual([2, 3, 4])
   })
 
+  it('is not won by a smaller side while a part of the larger one has the witness', LONG, async () => {
+    const t = await withWitness(5, 15_125)
+    t.cutWitness([2, 3])
+    await t.run('15s')
+    const changes = [0, 1].map(index => changesOf(mesh(t, index)))
+    // The last row of the larger side is still renewed, but its member cannot change the list in time.
+    t.pause(4)
+    t.cut([0, 1], [2, 3, 4])
+    await t.run('6s')
+    expect(changes).toEqual([[false], [false]])
+  })
+
   it('keeps the keys of the smaller side unknown for as long as it runs', LONG, async () => {
     const t = await withWitness(5, 15_123)
     const [key] = keysHeldBy(t, 1, 0, 1) as [string]
