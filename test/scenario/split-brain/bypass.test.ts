@@ -3,7 +3,7 @@ import { describe, expect, it } from 'vitest'
 import type { Mesh } from '../../../lib/api/mesh.ts'
 import { expressStore } from '../../../lib/integrations/rate-limit.ts'
 import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
-import { errorOf, formed, mesh, times } from '../../support/scenario.ts'
+import { errorOf, formed, keyOf, mesh, times } from '../../support/scenario.ts'
 
 const KEYS = times(30, i => `key-${i}`)
 const LOAD_MS = 20
@@ -109,4 +109,23 @@ describe.each([
       expect(await errorOf(t, call())).toMatchObject({ code: 'ERR_MESH_NO_QUORUM' })
     expect(t.now).toBe(beganMs)
   })
+})
+
+it('a near copy does not outlast the quorum, although its primary is on the same side and its lease is running', async () => {
+  const db = new Database()
+  const t = await formed(5, { seed: 15_161, witness: true, start: member => declare(member, db) })
+  const readers = [0, 1].map(index => {
+    const member = mesh(t, index)
+    return { member, rows: declare(member, db).rows, key: keyOf(t, 1 - index, { cache: 'rows' }) }
+  })
+  const readAll = () => Promise.all(readers.map(({ rows, key }) => rows.get(key)))
+  await t.until(readAll())
+  t.cut([0, 1], [2, 3, 4])
+  // The first to lose the quorum still has its copy. The second is notified by the first.
+  const first = () => readers.find(({ member }) => !member.hasQuorum)
+  for (; first() === undefined; await t.world.step()) void readAll()
+  const { rows, key } = first() as (typeof readers)[number]
+  db.row = 'new'
+  expect(rows.stats().reads.near).toBeGreaterThan(0)
+  expect(await t.until(rows.get(key))).toBe('new')
 })

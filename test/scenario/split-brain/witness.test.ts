@@ -165,6 +165,16 @@ describe('a split', () => {
     expect(serving(t)).toEqual([2, 3, 4])
   })
 
+  it('lets the smaller side confirm no write without a backup that has refused it', async () => {
+    const t = await withWitness(5, 15_126)
+    const [key] = keysHeldBy(t, 1, 0, 2, 1) as [string]
+    t.cut([0, 1], [2], 'refuse')
+    t.cut([0, 1], [3, 4])
+    while (mesh(t, 0).members.length === 5) await t.run(10)
+    expect(mesh(t, 0).hasQuorum).toBe(true)
+    expect(await errorOf(t, products(t, 0).set(key, 1))).toMatchObject({ code: 'ERR_MESH_NO_QUORUM' })
+  })
+
   it('is not won by a smaller side while a part of the larger one has the witness', LONG, async () => {
     const t = await withWitness(5, 15_125)
     t.cutWitness([2, 3])
@@ -250,6 +260,15 @@ describe('a whole mesh keeps its quorum', () => {
       await t.run('2s')
     }
     expect(changes.flat()).toEqual([])
+  })
+
+  it('while a distant witness breaks the tie after a crash of one of 2', async () => {
+    const t = await withWitness(2, 15_143)
+    const changes = changesOf(mesh(t, 0))
+    Object.assign(t.witness ?? {}, { delayMs: 50 })
+    t.crash(1)
+    await t.until(products(t, 0).set('k', 1))
+    expect(changes).toEqual([])
   })
 
   it.each(['silent', 'refuse'] as const)('while the witness is down, and warns of that (%s)', LONG, async kind => {
