@@ -206,7 +206,7 @@ describe('a cache that follows a table', () => {
   })
 
   it('keeps its triggers if the SQL runs again, so that no deploy clears it', async () => {
-    const connection = await Connection.open(() => database)
+    const connection = await Connection.open(() => database, 'followPostgres')
     const before = await triggersOf(connection, ['products'])
     await setUp(['products'])
     expect(await triggersOf(connection, ['products'])).toEqual(before)
@@ -239,7 +239,7 @@ describe('a table is followed', () => {
       )
     await setUp(tables)
     const asked = tables.toReversed()
-    const found = await triggersOf(await Connection.open(() => database), asked)
+    const found = await triggersOf(await Connection.open(() => database, 'followPostgres'), asked)
     await database.exec(`DROP TABLE ${tables.join()}`)
     expect(found.map(({ source }) => source)).toEqual(asked.map(table => `public.${table}`))
   })
@@ -525,7 +525,7 @@ describe('a reader', () => {
 
   it('skips and removes the changes that a dump has brought from another server', async () => {
     await setUp(['products'])
-    const connection = await Connection.open(() => database)
+    const connection = await Connection.open(() => database, 'followPostgres')
     const before = await placeNow(connection)
     await database.exec("INSERT INTO cachemesh.changes (xid, source) VALUES ('900000', 'public.products')")
     await database.exec("INSERT INTO cachemesh.changes (xid, source) VALUES ('900000', 'public.unfollowed')")
@@ -538,7 +538,7 @@ describe('a reader', () => {
 
   it('begins anew if its place is too old, or lies in the future of a restored database', async () => {
     await setUp(['products'])
-    const connection = await Connection.open(() => database)
+    const connection = await Connection.open(() => database, 'followPostgres')
     const now = await placeNow(connection)
     const read = (place: typeof now) => readChanges(connection, place, [], { onChanges: vi.fn(), onBulk: vi.fn() })
     expect(await read(now)).toMatchObject({ snapshot: expect.any(String) })
@@ -548,7 +548,7 @@ describe('a reader', () => {
 })
 
 it('keeps whole rows if the SQL runs again without them, until somebody asks for keys', async () => {
-  const connection = await Connection.open(() => database)
+  const connection = await Connection.open(() => database, 'followPostgres')
   const trigger = async () => (await triggersOf(connection, ['products']))[0]
   await setUp(['products'], { rows: true })
   const first = await trigger()
@@ -647,7 +647,7 @@ describe('the follower', () => {
   it('resolves no built-in name through the search path, and changes no setting', { tags: ['long'] }, async () => {
     await setUp(['products'])
     const query = vi.fn((sql: string, params: never) => database.query<object>(sql, params))
-    const connection = await Connection.open(() => ({ query }))
+    const connection = await Connection.open(() => ({ query }), 'followPostgres')
     await runQueries(connection)
     const names = query.mock.calls.flatMap(([sql]) => sql.match(/\b[a-z]\w*/g) ?? [])
     await database.exec(`DELETE FROM products; CREATE SCHEMA shadows; ${shadowsOf(names)}`)

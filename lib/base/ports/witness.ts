@@ -33,6 +33,11 @@ export interface Witness {
 /** The rows of one mesh in one region. */
 export interface WitnessConnection {
   /**
+   * The host name or IP address of the database. If the first member of a mesh has several addresses, it announces the
+   * one that leads there.
+   */
+  readonly host?: string | undefined
+  /**
    * Stores the row, unless one with the same id and the same or a higher version is stored. The comparison and the
    * write must be atomic: of two processes that write the same version, exactly one succeeds. The other gets no error.
    */

@@ -1,9 +1,10 @@
 /** A real PostgreSQL for tests, with files of its own. */
 import { execFile, execFileSync } from 'node:child_process'
-import { appendFileSync, chownSync, existsSync, mkdtempSync, readdirSync, rmSync } from 'node:fs'
+import { appendFileSync, chownSync, existsSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
+import pg from 'pg'
 import { freePorts } from '../processes.ts'
 
 const run = promisify(execFile)
@@ -15,6 +16,8 @@ export const POSTGRES_BIN = [
   ...(process.env.PATH ?? '').split(':'),
   ...(existsSync(DEBIAN) ? readdirSync(DEBIAN).map(release => join(DEBIAN, release, 'bin')) : [])
 ].find(folder => existsSync(join(folder, 'initdb')))
+
+export const WITHOUT_POSTGRES = 'PostgreSQL is not installed. Write: apt-get install postgresql'
 
 interface User {
   readonly uid?: number
@@ -52,6 +55,41 @@ export class PostgresServer {
     await this.#control('restart', '-m', 'immediate')
   }
 
+  /** Stops the server like a crash, and starts it again when `work` has settled. */
+  async whileStopped(work: () => Promise<void>): Promise<void> {
+    await this.#control('stop', '-m', 'immediate')
+    try {
+      await work()
+    } finally {
+      await this.#control('start')
+    }
+  }
+
+  /** Restarts the server as a standby, and promotes it again when `work` has settled. */
+  async whileStandby(work: () => Promise<void>): Promise<void> {
+    await this.whileStopped(async () => writeFileSync(join(this.dir, 'data', 'standby.signal'), ''))
+    try {
+      await work()
+    } finally {
+      await this.#control('promote')
+    }
+  }
+
+  /** Runs SQL as the superuser, in a connection of its own. */
+  async query(sql: string, database = 'postgres'): Promise<Record<string, unknown>[]> {
+    const client = new pg.Client(this.urlOf({ database }))
+    await client.connect()
+    try {
+      return (await client.query(sql)).rows
+    } finally {
+      await client.end()
+    }
+  }
+
+  urlOf({ role = 'postgres', database = 'postgres' }): string {
+    return `postgres://${role}@127.0.0.1:${this.port}/${database}`
+  }
+
   async end(): Promise<void> {
     await this.#control('stop', '-m', 'immediate')
     rmSync(this.dir, { recursive: true, force: true })
@@ -75,7 +113,7 @@ export class PostgresServer {
 }
 
 /** PostgreSQL does not run as root. Then its own user gets the folder. */
-function ownerOf(dir: string): User {
+export function ownerOf(dir: string): User {
   if (process.getuid?.() !== 0) return {}
   const [uid, gid] = ['-u', '-g'].map(which => Number(execFileSync('id', [which, 'postgres'], { encoding: 'utf8' })))
   chownSync(dir, uid as number, gid as number)

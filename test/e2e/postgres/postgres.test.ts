@@ -23,15 +23,13 @@ import { triggersOf } from '../../../lib/integrations/postgres/triggers.ts'
 import { followPostgres, setupSql } from '../../../lib/integrations/postgres.ts'
 import { until } from '../processes.ts'
 import { runHistory, Shop } from './postgres-history.ts'
-import { POSTGRES_BIN } from './postgres-server.ts'
+import { POSTGRES_BIN, WITHOUT_POSTGRES } from './postgres-server.ts'
 
 const run = promisify(execFile)
 const ROOT = resolve(import.meta.dirname, '../../..')
 const HISTORY_MS = 20_000
 /** The rows of one transaction. They need more than one page. */
 const SALES = 1_200
-
-const WITHOUT = 'PostgreSQL is not installed. Write: apt-get install postgresql'
 
 describe('a shop whose prices are in PostgreSQL', () => {
   let shop: Shop
@@ -40,7 +38,7 @@ describe('a shop whose prices are in PostgreSQL', () => {
     if (POSTGRES_BIN !== undefined) shop = await Shop.open(3, 1_000)
   })
 
-  beforeEach(({ skip }) => skip(POSTGRES_BIN === undefined, WITHOUT))
+  beforeEach(({ skip }) => skip(POSTGRES_BIN === undefined, WITHOUT_POSTGRES))
 
   afterAll(() => shop?.end())
 
@@ -109,7 +107,7 @@ describe('a shop whose prices are in PostgreSQL', () => {
 
   it('gives each change once to its reader, across pages and open transactions', async () => {
     await shop.query(`CREATE TABLE sales (id int PRIMARY KEY); ${setupSql(['sales'])}`)
-    const connection = await Connection.open(() => new pg.Client(shop.server.url))
+    const connection = await Connection.open(() => new pg.Client(shop.server.url), 'followPostgres')
     let place = await placeNow(connection)
     const read = async (): Promise<number[]> => {
       const changes: Change[] = []
@@ -136,7 +134,7 @@ describe('a shop whose prices are in PostgreSQL', () => {
   it('skips only the table with too many changes, also if they come from many transactions', async () => {
     const tables = ['imports', 'at_limit', 'few']
     await shop.query(tables.map(table => `CREATE TABLE ${table} (id serial PRIMARY KEY);`).join('') + setupSql(tables))
-    const connection = await Connection.open(() => new pg.Client(shop.server.url))
+    const connection = await Connection.open(() => new pg.Client(shop.server.url), 'followPostgres')
     onTestFinished(() => connection.close())
     const place = await placeNow(connection)
     const insert = (table: string, rows: number) =>
@@ -175,7 +173,7 @@ describe('a shop whose prices are in PostgreSQL', () => {
     onTestFinished(() => locker.end())
     await locker.query('BEGIN; LOCK cachemesh.changes')
     const client = new pg.Client({ connectionString: shop.server.url, application_name: 'locked out' })
-    const connection = await Connection.open(() => client)
+    const connection = await Connection.open(() => client, 'followPostgres')
     await expect(triggersOf(connection, ['products'])).rejects.toThrow()
     connection.close()
     const left = "SELECT pid FROM pg_stat_activity WHERE application_name = 'locked out'"

@@ -23,7 +23,10 @@ const ENTRIES: Readonly<Record<string, readonly [summary: string, guide: string]
   nest: ['A module that replaces the `CacheModule` of Nest.', 'integrations/nest.md'],
   next: ['The cache handlers of Next.js.', 'integrations/next.md'],
   opentelemetry: ['Spans for reads, writes and loads.', 'operations/observability.md'],
-  postgres: ['Invalidation of cached rows when they change in PostgreSQL.', 'integrations/postgres.md'],
+  postgres: [
+    'Invalidation of cached rows when they change in PostgreSQL, and a witness in PostgreSQL.',
+    'integrations/postgres.md'
+  ],
   prometheus: ['Metrics for Prometheus.', 'operations/observability.md'],
   'rate-limit': ['Stores for the rate limiters of Express, Hono, Fastify and Nest.', 'integrations/rate-limits.md'],
   redis: ['A server for Redis clients.', 'features/redis-and-memcached.md'],
@@ -96,7 +99,15 @@ function exportsOf(entry: string): Declaration[] {
 }
 
 /** An application does not call the methods of these types. It implements them, or another library calls them. */
-const NOT_CALLED = new Set(['KeyvStore', 'Logger', 'MeshCacheManager', 'MetricsRegistry', 'SessionStore'])
+const NOT_CALLED = new Set([
+  'KeyvStore',
+  'Logger',
+  'MeshCacheManager',
+  'MetricsRegistry',
+  'SessionStore',
+  'Witness',
+  'WitnessConnection'
+])
 
 export function isCalledByApplications({ name }: Declaration): boolean {
   return !NOT_CALLED.has(name)
