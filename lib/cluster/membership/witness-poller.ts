@@ -30,6 +30,7 @@ export class WitnessPoller {
   readonly #hasRow: boolean
   #rowVersion = 0
   #beganAtMs = Number.NEGATIVE_INFINITY
+  #failedAtMs = Number.NEGATIVE_INFINITY
   #isInFlight = false
   #wasSlow = false
   #wroteVoters = false
@@ -54,7 +55,9 @@ export class WitnessPoller {
   poll({ voters, isUrgent, removesExpired }: ExchangePlan, nowMs: number): void {
     const isFailing = this.failingSinceMs !== undefined
     const everyMs = isUrgent || isFailing || voters !== undefined ? URGENT_EVERY_MS : RENEW_EVERY_MS
-    const isDue = nowMs - this.#beganAtMs >= everyMs || (voters !== undefined && !isFailing && !this.#wroteVoters)
+    // A failure is followed by a pause. A call that hangs keeps the process alive, and a finished one must get to exit.
+    const sinceMs = Math.max(this.#beganAtMs, this.#failedAtMs)
+    const isDue = nowMs - sinceMs >= everyMs || (voters !== undefined && !isFailing && !this.#wroteVoters)
     if (this.#isInFlight || !isDue) return
     this.#isInFlight = true
     this.#beganAtMs = nowMs
@@ -76,8 +79,9 @@ export class WitnessPoller {
     return voters
   }
 
-  failed(): void {
+  failed(nowMs: number): void {
     this.#isInFlight = false
+    this.#failedAtMs = nowMs
     this.failingSinceMs ??= this.#beganAtMs
     this.rows.failed()
   }
