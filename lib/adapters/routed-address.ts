@@ -3,7 +3,9 @@
  * the system routes to the members that discovery finds.
  *
  * - The first member usually finds its own address, and the route to that begins at the address itself.
- * - If discovery finds nothing, the start fails. The default route would be a guess, and a member that announces a
+ * - If discovery finds nothing, the members that the witness lists count. The first member finds none there, and uses
+ *   the route to the database, which all members must reach too.
+ * - If that finds nothing either, the start fails. The default route would be a guess, and a member that announces a
  *   wrong address runs, but cannot be dialled.
  * - A route may begin at a temporary IPv6 address, which expires. Its stable counterpart is announced instead.
  * - Announcing all addresses is no alternative, because each one that drops packets delays every dial.
@@ -13,6 +15,7 @@ import { once } from 'node:events'
 import { isIP } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { orAborted } from '../base/async.ts'
+import { isMeshError } from '../base/errors.ts'
 import { parseListen, readRange } from '../base/ports/address.ts'
 import type { DiscoverySource } from '../base/ports/discovery.ts'
 import { isWildcard, ownInterfaces, routableHosts, unclearAddress } from './listen-address.ts'
@@ -37,10 +40,13 @@ export interface Routing {
 
 export const systemRouting: Routing = { interfaces: ownInterfaces, ipv6Table, sourceAddress, sleep }
 
-/** The default of `announce`. Undefined if there is nothing to choose, and discovery is then not queried. */
+/**
+ * The default of `announce`. Undefined if there is nothing to choose, and discovery is then not queried. A group of
+ * sources counts only if the earlier groups lead nowhere.
+ */
 export async function routedAddress(
   listen: string | false,
-  sources: readonly DiscoverySource[],
+  groups: readonly (readonly DiscoverySource[])[],
   routing = systemRouting
 ): Promise<readonly string[] | undefined> {
   if (listen === false) return undefined
@@ -51,12 +57,22 @@ export async function routedAddress(
   if (routable.length < 2) return undefined
   const own = Object.values(interfaces).flatMap(infos => infos ?? [])
   for (let attempt = 1; ; attempt++) {
-    const { addresses, errors } = await findSourceAddresses(sources, host === '::' ? [6, 4] : [4], routing)
-    const chosen = routableHosts(host, { used: own.filter(({ address }) => addresses.includes(address)) })
-    if (chosen.length === 1) return chosen
-    if (chosen.length > 1) throw unclearAddress(host, routable, `The routes to the members use ${chosen.join(' and ')}`)
-    if (attempt === ATTEMPTS)
-      throw unclearAddress(host, routable, 'Discovery has found no member that one of them leads to', errors[0])
+    const errors: unknown[] = []
+    for (const sources of groups) {
+      const found = await findSourceAddresses(sources, host === '::' ? [6, 4] : [4], routing)
+      const chosen = routableHosts(host, { used: own.filter(({ address }) => found.addresses.includes(address)) })
+      if (chosen.length === 1) return chosen
+      if (chosen.length > 1)
+        throw unclearAddress(host, routable, `The routes to the members use ${chosen.join(' and ')}`)
+      errors.push(...found.errors)
+    }
+    if (attempt === ATTEMPTS) {
+      const wrongSetup = errors.find(error => isMeshError(error, 'ERR_MESH_OPTION'))
+      throw (
+        wrongSetup ??
+        unclearAddress(host, routable, 'Discovery has found no member that one of them leads to', errors[0])
+      )
+    }
     await routing.sleep(RETRY_MS)
   }
 }
