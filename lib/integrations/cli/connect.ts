@@ -18,6 +18,7 @@ import {
 } from '../../index.ts'
 import { timeText } from '../shared/amounts.ts'
 import { type Call, flagOf, Refused, type Settings, WrongUsage } from './call.ts'
+import { listedAddresses, witnessUrlOf } from './witness.ts'
 
 type Source = ReturnType<typeof local>
 
@@ -57,13 +58,20 @@ export async function joinMesh(
   }
 }
 
-/** The place to look for members. */
-export function sourceOf({ options }: Settings): Source {
-  return options.seeds === undefined ? local() : seeds(options.seeds)
+/** The place to look for members. Seeds come first, so that a command also works while the witness is down. */
+async function sourceOf(call: Call, name: string): Promise<Source> {
+  const { options } = call
+  if (options.seeds !== undefined) return seeds(options.seeds)
+  const witness = witnessUrlOf(call)
+  if (witness === undefined) return local()
+  const addresses = await listedAddresses(witness, name, options.region)
+  // Unlike `seeds`, it does not fail at a malformed address, which anybody who can write the table may have added.
+  return { name: 'witness', find: () => addresses }
 }
 
 async function findMesh(call: Call): Promise<Mesh> {
   const name = await meshNameOf(call)
+  const source = await sourceOf(call, name)
   const named = new Set<string>()
   const search = new AbortController()
   const giveUp = (text: string): void => search.abort(new Refused(`No member of the mesh '${name}' answers. ${text}`))
@@ -82,7 +90,7 @@ async function findMesh(call: Call): Promise<Mesh> {
     error: () => {}
   }
   try {
-    const joining = joinMesh(call, { discovery: [noting(sourceOf(call), named)], listen: false, log })
+    const joining = joinMesh(call, { discovery: [noting(source, named)], listen: false, log })
     // A dial cannot be cancelled. If the search is aborted, the dial ends when the process exits.
     const mesh = await Promise.race([joining, rejection(search.signal)])
     if (mesh.members.length > 1) return mesh
@@ -127,7 +135,7 @@ function notInTime({ timeoutMs }: Call, named: ReadonlySet<string>): string {
 
 function nobodyHere(name: string): Refused {
   return new Refused(
-    `No process of this user has announced a member of the mesh '${name}' on this machine. Start the application, or check --mesh. If the application sets its own discovery, or runs elsewhere, add the address of one member: --seeds 127.0.0.1:7700`
+    `No process of this user has announced a member of the mesh '${name}' on this machine. Start the application, or check --mesh. If the application sets its own discovery, or runs elsewhere, set CACHEMESH_WITNESS or add the address of one member: --seeds 127.0.0.1:7700`
   )
 }
 

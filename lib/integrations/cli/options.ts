@@ -21,6 +21,11 @@ export const OPTIONS = {
     value: '<host:port,…>',
     help: 'Where members listen; one that answers is enough. Default: look on this machine.'
   },
+  witness: {
+    type: 'string',
+    value: '<url>',
+    help: 'The PostgreSQL database of the witness. Default: CACHEMESH_WITNESS, safer for a password.'
+  },
   'secret-file': {
     type: 'string',
     value: '<path>',
@@ -69,7 +74,11 @@ export const OPTIONS = {
     value: '<number>',
     help: 'Refuse clients while fewer members are here, as in a split. Default: 1.'
   },
-  region: { type: 'string', value: '<name>', help: 'The region of this member. Needed if the mesh has regions.' },
+  region: {
+    type: 'string',
+    value: '<name>',
+    help: 'The region, if the mesh has regions. Needed to hold keys, or to read the witness.'
+  },
   regions: {
     type: 'string',
     value: '<us=host:port>',
@@ -91,7 +100,7 @@ export const OPTIONS = {
 } as const satisfies Record<string, Option>
 
 /** The options that select a mesh and give access to it. */
-export const MESH = ['mesh', 'seeds', 'secret-file', 'insecure'] as const
+export const MESH = ['mesh', 'seeds', 'witness', 'secret-file', 'insecure'] as const
 /** The options of a member that holds keys. `cachemesh/register` reads them from environment variables. */
 export const JOINING = ['listen', 'announce', 'memory', 'persist', 'region', 'regions', ...MESH] as const
 

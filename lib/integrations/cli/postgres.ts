@@ -1,10 +1,8 @@
 /** `postgres`: prints or applies the SQL for the triggers that record changed rows for the mesh. */
-import { createRequire } from 'node:module'
-import { join } from 'node:path'
-import { pathToFileURL } from 'node:url'
 import { reasonOf } from '../postgres/connection.ts'
 import { setupSql } from '../postgres/setup-sql.ts'
 import { type Call, Refused, textLines, WrongUsage } from './call.ts'
+import { clientFactory } from './postgres-package.ts'
 
 /**
  * Creating a trigger locks its table. While the statement waits for that lock, it blocks all later queries of the
@@ -23,16 +21,15 @@ export async function postgres({ options, env, show }: Call, ...tables: readonly
 
 /** Uses whichever of `pg` and `postgres` the application has installed. Both run all statements in one transaction. */
 async function apply(sql: string, url: string): Promise<void> {
-  const pg = await packageOf('pg')
-  const postgres = pg ?? (await packageOf('postgres'))
-  if (postgres === undefined) {
+  const newClient = await clientFactory()
+  if (newClient === undefined) {
     throw new WrongUsage(
       'This folder has neither the package pg nor postgres. Run the command in the folder of your application, or leave --apply out and run the SQL with psql.'
     )
   }
-  let client: typeof postgres
+  let client: ReturnType<typeof newClient>
   try {
-    client = pg === undefined ? postgres(url, { max: 1, onnotice: () => {} }) : new pg.Client(url)
+    client = newClient(url)
     await client.connect?.()
     await (client.unsafe?.(sql) ?? client.query(sql))
   } catch (error) {
@@ -40,17 +37,5 @@ async function apply(sql: string, url: string): Promise<void> {
     throw new Refused(`PostgreSQL has changed nothing: ${reasonOf(error)}`)
   } finally {
     await client?.end()
-  }
-}
-
-/** The default export of a package of the application. Undefined if it has none of this name. */
-// biome-ignore lint/suspicious/noExplicitAny: cachemesh does not depend on these packages, so it has no types of them
-async function packageOf(name: string): Promise<any> {
-  const { resolve } = createRequire(join(process.cwd(), 'package.json'))
-  try {
-    return (await import(pathToFileURL(resolve(name)).href)).default
-  } catch (error) {
-    if ((error as NodeJS.ErrnoException).code !== 'MODULE_NOT_FOUND') throw error
-    return undefined
   }
 }

@@ -24,7 +24,7 @@ run().then(
 
 async function run(): Promise<void> {
   const settings = { options, env: process.env, nameOf: variableOf }
-  const mesh = await joinMesh(settings, memberOptionsOf(settings))
+  const mesh = await joinMesh(settings, await memberOptionsOf(settings))
   // Not every client can read a socket file from a URL. All users can reach a port, so it needs a password.
   const password = newPassword(mesh.name)
   const server = await serveRedis(mesh, { port: 0, password })

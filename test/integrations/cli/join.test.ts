@@ -5,7 +5,7 @@ import { join, regionsIn } from '../../../lib/integrations/cli/join.ts'
 
 const leave = vi.hoisted(() => vi.fn(async (_?: object) => ({ records: 7, remaining: { records: 0 } })))
 const joinMesh = vi.hoisted(() => vi.fn(async (..._: object[]) => ({ members: [], leave })))
-vi.mock('../../../lib/integrations/cli/connect.ts', () => ({ joinMesh, sourceOf: () => {} }))
+vi.mock('../../../lib/integrations/cli/connect.ts', () => ({ joinMesh }))
 
 const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const
 const listenersBefore = new Set(SIGNALS.flatMap(signal => process.listeners(signal)))
@@ -35,14 +35,14 @@ it.each(['SIGINT', 'SIGTERM'] as const)(
 )
 
 it('join has minutes to hand its values over, because it may hold the whole cache', async () => {
-  const joined = join({ options: {}, show: () => {} } as unknown as Call)
+  const joined = join({ options: {}, env: {}, show: () => {} } as unknown as Call)
   send('SIGINT')
   await joined
   expect(leave.mock.calls).toEqual([[{ timeout: '5m' }]])
 })
 
 it('join tells others the addresses of --announce', async () => {
-  const joined = join({ options: { announce: '10.0.0.5,10.0.1.5:7700' }, show: () => {} } as unknown as Call)
+  const joined = join({ options: { announce: '10.0.0.5,10.0.1.5:7700' }, env: {}, show: () => {} } as unknown as Call)
   send('SIGINT')
   await joined
   expect(joinMesh.mock.lastCall?.[1]).toMatchObject({ announce: ['10.0.0.5', '10.0.1.5:7700'] })
