@@ -19,13 +19,16 @@ import {
   type MeshOptions,
   type MeshStats,
   PartialError,
-  seeds
+  seeds,
+  type Witness
 } from '../../lib/index.ts'
 import { serveRedis } from '../../lib/integrations/redis.ts'
 import { obey, sendToParent } from './answers.ts'
 
 /** The options of a mesh that can be sent over IPC. Without `localDir` and `seeds`, discovery has its default. */
-export interface Plan extends Omit<MeshOptions, 'discovery' | 'log'> {
+export interface Plan extends Omit<MeshOptions, 'discovery' | 'log' | 'witness'> {
+  /** The URL of a PostgreSQL database. */
+  witnessUrl?: string
   localDir?: string
   seeds?: readonly string[]
   /** The option `backups` of both caches. */
@@ -71,6 +74,13 @@ let reading: { stop: boolean; done: Promise<{ reads: number; failures: string[] 
 function currentMesh(): Mesh {
   if (mesh === undefined) throw new Error('there is no mesh in this process yet')
   return mesh
+}
+
+/** Only the few tests with a witness pay for loading its client. */
+async function witnessAt(url: string): Promise<Witness> {
+  const { Client } = await import('pg')
+  const { postgresWitness } = await import('../../lib/integrations/postgres.ts')
+  return postgresWitness({ connect: () => new Client(url) })
 }
 
 async function origin(key: Key): Promise<unknown> {
@@ -126,8 +136,9 @@ const commands = {
     process.setgid?.(uid)
     process.setuid?.(uid)
   },
-  async create({ localDir, seeds: addresses, backups: backupCount = 1, ...options }: Plan): Promise<string> {
+  async create({ localDir, seeds: addresses, backups: backupCount = 1, witnessUrl, ...plan }: Plan): Promise<string> {
     backups = backupCount
+    const options = witnessUrl === undefined ? plan : { ...plan, witness: await witnessAt(witnessUrl) }
     const discovery: Discovery[] = []
     if (localDir !== undefined) discovery.push(local({ dir: localDir }))
     if (addresses !== undefined) discovery.push(seeds(addresses))
