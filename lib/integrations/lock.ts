@@ -4,15 +4,15 @@
  *   const locks = createLocks(mesh)
  *   await locks.using('report', ({ signal, token }) => writeReport(signal, token))
  *
- * A lock is a lease: a key with a TTL, which its holder renews. A holder that stalls for longer than the TTL loses it, and
- * both sides of a network split can grant it. So the work gets a signal and a fencing token.
+ * A lock is a lease: a key with a TTL, which its holder renews. The holder loses it if it stalls for longer than the TTL,
+ * or loses the quorum of the mesh. So the work gets a signal and a fencing token.
  */
 import type { Awaitable, Duration, Mesh } from '../index.ts'
 import { Election, type Leadership } from './lock/election.ts'
 import { keepAliveDuring } from './lock/keep-alive.ts'
 import type { Lease, Lock } from './lock/lease.ts'
 import { LockTable } from './lock/lock-table.ts'
-import { checkCall, checkOptions, durationMs, LEASE, minMembersOf, signalOf, TICK, WAIT } from './lock/options.ts'
+import { checkCall, checkOptions, durationMs, LEASE, signalOf, TICK, WAIT } from './lock/options.ts'
 import { Waiters } from './lock/waiters.ts'
 import { checkMesh } from './shared/check-mesh.ts'
 
@@ -29,13 +29,6 @@ export interface LeaseOptions {
 export interface LocksOptions extends LeaseOptions {
   /** The name of the cache that holds the locks. The ticks of `once` are in `<name>/once`. Default 'locks'. */
   readonly name?: string | undefined
-  /**
-   * A quorum: while this process sees fewer members with keys, it gets no locks or ticks, and gives up the locks that it
-   * holds. `using`, `once` and `lead` wait for the quorum, and `tryAcquire` fails. With more than half of your processes,
-   * neither the smaller side of a split nor a process that has not found the others yet gets a lock. Caches are not
-   * affected. Default 1.
-   */
-  readonly minMembers?: number | undefined
 }
 
 export interface UsingOptions extends LeaseOptions {
@@ -49,7 +42,7 @@ export interface OnceOptions {
   /** How long the mesh remembers that the tick has run. Default '1h'. */
   readonly ttl?: Duration | undefined
   /**
-   * How long to wait for `minMembers`. After that, the call fails with `ERR_MESH_NO_QUORUM`. It never waits for more
+   * How long to wait for a quorum. After that, the call fails with `ERR_MESH_NO_QUORUM`. It never waits for more
    * than half of the `ttl`. Default '30s'.
    */
   readonly wait?: Duration | undefined
@@ -58,8 +51,11 @@ export interface OnceOptions {
 }
 
 /**
- * The locks of a mesh. Each lock is a lease that its holder renews. A holder that stalls can lose it, and both sides of
- * a network partition can grant it, so the work receives an abort signal and a fencing token.
+ * The locks of a mesh. Each lock is a lease that its holder renews. A holder that stalls can lose it, so the work
+ * receives an abort signal and a fencing token.
+ *
+ * Both sides of a network partition can grant a lock, unless the mesh has a `witness` or `minMembers`. A process without
+ * a quorum then gives up its locks at once. `using`, `once` and `lead` wait for the quorum, and `tryAcquire` fails.
  */
 export interface Locks {
   /**
@@ -74,7 +70,7 @@ export interface Locks {
   /**
    * Takes the lock if it is free, and returns undefined otherwise. The lock renews itself until you release it.
    *
-   * @throws `ERR_MESH_NO_QUORUM` if this process sees fewer members than `minMembers`.
+   * @throws `ERR_MESH_NO_QUORUM` if this process has no quorum.
    * @example
    * await using lock = await locks.tryAcquire('import')
    * if (lock !== undefined) await importProducts(lock.signal)
@@ -94,7 +90,7 @@ export interface Locks {
    * tick. Returns true in that process, when `work` has finished, and false in the others. If `work` fails, or its
    * process crashes, no other process runs it instead.
    *
-   * @throws `ERR_MESH_NO_QUORUM` if this process still sees fewer members than `minMembers` after `wait`.
+   * @throws `ERR_MESH_NO_QUORUM` if this process still has no quorum after `wait`.
    * @example
    * // Every process runs this from its daily cron job.
    * const day = new Date().toISOString().slice(0, 10)
@@ -109,14 +105,14 @@ export interface Locks {
  * @example
  * import { createLocks } from 'cachemesh/lock'
  *
- * const locks = createLocks(mesh, { minMembers: 2 }) // for three processes
- * await locks.using('migrate', () => db.query('SELECT migrate()')) // waits for a second process
+ * const locks = createLocks(mesh)
+ * await locks.using('migrate', () => db.query('SELECT migrate()')) // one process at a time
  */
 export function createLocks(mesh: Mesh, options?: LocksOptions): Locks {
   checkMesh(mesh)
-  const given = checkOptions('createLocks', options, ['name', 'ttl', 'minMembers'])
+  const given = checkOptions('createLocks', options, ['name', 'ttl'])
   const defaultTtlMs = durationMs(LEASE, given.ttl)
-  const table = new LockTable(mesh, given.name ?? 'locks', minMembersOf(given.minMembers))
+  const table = new LockTable(mesh, given.name ?? 'locks')
   const waiters = new Waiters(table)
   const ttlMsOf = (ttl: Duration | undefined): number => durationMs(LEASE, ttl ?? defaultTtlMs)
   return {

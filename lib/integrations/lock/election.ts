@@ -1,6 +1,6 @@
 /** `lead`: leader election. The leader is the holder of a lock, and the other candidates poll until it is free. */
 import { once } from 'node:events'
-import type { Awaitable, Mesh } from '../../index.ts'
+import { type Awaitable, isMeshError, type Mesh } from '../../index.ts'
 import { keepAliveDuring } from './keep-alive.ts'
 import type { HeldLock, Lease } from './lease.ts'
 import type { LockTable } from './lock-table.ts'
@@ -84,6 +84,8 @@ export class Election implements Leadership {
     try {
       return await this.#table.tryAcquire(name, ttlMs)
     } catch (error) {
+      // The mesh itself warns of a missing quorum, which can last for hours.
+      if (isMeshError(error, 'ERR_MESH_NO_QUORUM')) return undefined
       if (this.#mesh.state === 'ready') this.#mesh.reportFallback('this process tries again to become a leader', error)
       return undefined
     }

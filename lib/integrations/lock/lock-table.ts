@@ -16,7 +16,7 @@ import { pause } from './pause.ts'
 const HELD_MAX = 10_000
 /** A waiter that has crashed or given up delays the others for so long. */
 const RESERVATION_TTL = '500ms'
-const MEMBERS_POLL_MS = 50
+const QUORUM_POLL_MS = 50
 /** Other processes may run a tick while this one waits for them. If it waited for the whole TTL, it would run it again. */
 const TICK_WAIT_SHARE_MAX = 1 / 2
 
@@ -34,21 +34,18 @@ export interface Terms {
 
 export class LockTable {
   readonly #mesh: Mesh
-  readonly #minMembers: number
   readonly #locks: Cache<string, LockKey>
   readonly #ticks: Cache<string>
   #held = 0
 
-  constructor(mesh: Mesh, name: string, minMembers: number) {
+  constructor(mesh: Mesh, name: string) {
     this.#mesh = mesh
-    this.#minMembers = minMembers
     this.#locks = mesh.cache<string, LockKey>(name, CACHE_OPTIONS)
     this.#ticks = mesh.cache<string>(`${name}/once`, CACHE_OPTIONS)
   }
 
   /** Undefined if another owner has the lock. */
   async tryAcquire(name: string, ttlMs: number, signal?: AbortSignal): Promise<HeldLock | undefined> {
-    this.#checkMembers()
     if (this.#held >= HELD_MAX) throw tooManyLocks(name)
     // Each attempt has an owner of its own. So a late delete for a failed attempt cannot free a later grant.
     const owner = randomUUID()
@@ -63,31 +60,26 @@ export class LockTable {
       renew: () => this.#renew(name, owner, ttlMs),
       free: () => this.#free(name, owner)
     })
-    if (lock.isHeld) return this.#watched(lock)
+    // The quorum may have been lost while the grant was in flight, and that event is not repeated.
+    const { hasQuorum } = this.#mesh
+    if (hasQuorum && lock.isHeld) return this.#watched(lock)
     void lock.release()
-    const message = `The mesh took longer to grant the lock '${name}' than its ttl of ${ttlMs} ms. Try again, or raise the ttl.`
-    throw new MeshError('ERR_MESH_TIMEOUT', message, { key: name })
+    throw hasQuorum ? grantedTooLate(name, ttlMs) : quorumLost(name)
   }
 
-  /** True for the first caller with this name. */
-  async claimTick(name: string, terms: Terms): Promise<boolean> {
-    const version = await this.#createTick(name, terms)
-    // In a split, the write succeeds without its backups. The tick may be claimed by now, so this is not retried.
-    this.#checkMembers()
-    return version !== false
-  }
-
-  /** Retries while there are too few members. Any other error may come after the write, so it ends the call. */
-  async #createTick(name: string, { ttlMs, waitMs, signal }: Terms): Promise<Version | false> {
+  /**
+   * True for the first caller with this name. It retries while there is no quorum. Any other error may come after the
+   * write, so it ends the call.
+   */
+  async claimTick(name: string, { ttlMs, waitMs, signal }: Terms): Promise<boolean> {
     const deadlineMs = performance.now() + Math.min(waitMs, ttlMs * TICK_WAIT_SHARE_MAX)
     for (;;) {
       signal?.throwIfAborted()
       try {
-        this.#checkMembers()
-        return await this.#ticks.compareAndSet(name, null, this.#mesh.id, { ttl: ttlMs })
+        return (await this.#ticks.compareAndSet(name, null, this.#mesh.id, { ttl: ttlMs })) !== false
       } catch (error) {
         if (!isMeshError(error, 'ERR_MESH_NO_QUORUM')) throw error
-        await pause(MEMBERS_POLL_MS)
+        await pause(QUORUM_POLL_MS)
         // Checked after the pause, because this process may have stalled in it.
         if (performance.now() >= deadlineMs) throw error
       }
@@ -110,15 +102,10 @@ export class LockTable {
   }
 
   async #create(name: string, owner: string, ttlMs: number, signal?: AbortSignal): Promise<Version | false> {
-    let isCreated = false
     try {
-      const version = await this.#locks.compareAndSet(name, null, owner, { ttl: ttlMs, signal })
-      isCreated = version !== false
-      // In a split, the write waits for its backups until they are given up, and then succeeds without them.
-      this.#checkMembers()
-      return version
+      return await this.#locks.compareAndSet(name, null, owner, { ttl: ttlMs, signal })
     } catch (error) {
-      if (isCreated || mayBeWritten(error)) void this.#free(name, owner)
+      if (mayBeWritten(error)) void this.#free(name, owner)
       throw error
     }
   }
@@ -141,10 +128,10 @@ export class LockTable {
     }
   }
 
-  /** Counts the lock, and gives it up on the smaller side of a split before the larger side can grant it again. */
+  /** Counts the lock, and gives it up with the quorum, before the other side of a split can grant it again. */
   #watched(lock: HeldLock): HeldLock {
-    const stopWatching = this.#mesh.on('view', () => {
-      if (!this.#hasMembers()) lock.lose(`it sees fewer than ${this.#minMembers} members (minMembers)`)
+    const stopWatching = this.#mesh.on('quorum', hasQuorum => {
+      if (!hasQuorum) lock.lose('it has no quorum')
     })
     this.#held++
     lock.signal.addEventListener('abort', () => {
@@ -152,23 +139,6 @@ export class LockTable {
       stopWatching()
     })
     return lock
-  }
-
-  #hasMembers(): boolean {
-    return this.#minMembers === 1 || this.#countMembers() >= this.#minMembers
-  }
-
-  #countMembers(): number {
-    return this.#mesh.members.filter(({ status, weight }) => status === 'alive' && weight > 0).length
-  }
-
-  #checkMembers(): void {
-    // After `leave`, the cache has the better error.
-    if (this.#hasMembers() || this.#mesh.state === 'left') return
-    throw new MeshError(
-      'ERR_MESH_NO_QUORUM',
-      `Expected at least ${this.#minMembers} members with keys for a lock or a tick (minMembers), and this process sees ${this.#countMembers()}. Try again when the others have joined.`
-    )
   }
 }
 
@@ -180,6 +150,16 @@ function tokenOf(version: Version): number {
 /** The reason of a signal is no `MeshError`, and says nothing about the write. */
 function mayBeWritten(error: unknown): boolean {
   return !isMeshError(error) || error.outcome === 'unknown' || error.code === 'ERR_MESH_BACKUPS'
+}
+
+function grantedTooLate(name: string, ttlMs: number): MeshError {
+  const message = `The mesh took longer to grant the lock '${name}' than its ttl of ${ttlMs} ms. Try again, or raise the ttl.`
+  return new MeshError('ERR_MESH_TIMEOUT', message, { key: name })
+}
+
+function quorumLost(name: string): MeshError {
+  const message = `This process has lost its quorum while it took the lock '${name}'. Try again when it reaches the other members.`
+  return new MeshError('ERR_MESH_NO_QUORUM', message, { key: name })
 }
 
 function tooManyLocks(name: string): MeshError {

@@ -26,11 +26,6 @@ export function durationMs({ what, usual, msMin, msMax }: DurationOption, given:
   throw refusal(what, expected, given, `Write '${usual}', or a number of milliseconds.`)
 }
 
-export function minMembersOf(given = 1): number {
-  if (Number.isInteger(given) && given >= 1) return given
-  throw refusal('minMembers', 'a whole number of at least 1', given, 'Give more than half of your processes.')
-}
-
 export function signalOf(given: unknown): AbortSignal | undefined {
   if (given === undefined || given instanceof AbortSignal) return given
   throw refusal('signal', 'an AbortSignal', given, 'Pass the signal of an AbortController.')

@@ -16,8 +16,8 @@ const TICK_MS = 100
 const file = process.argv[2] as string
 const note = (event: object): void => appendFileSync(file, `${JSON.stringify({ pid: process.pid, ...event })}\n`)
 
-const mesh = await createMesh({ name: 'locks' })
-const locks = createLocks(mesh, { ttl: '4s', minMembers: 2 })
+const mesh = await createMesh({ name: 'locks', minMembers: 2 })
+const locks = createLocks(mesh, { ttl: '4s' })
 const stopping = new AbortController()
 
 /** The time is taken first. So a stall between the two steps cannot make a lease look longer than it was. */

@@ -218,86 +218,6 @@ describe('once', () => {
   })
 })
 
-describe('minMembers', () => {
-  it('takes the locks from the smaller side of a split, whose caches go on', { tags: ['long'] }, async () => {
-    const world = await World.of(3, { minMembers: 2 })
-    const held = await acquired(world, 0)
-    world.t.cut([0], [1, 2])
-    const names = times(12, i => `order-${i}`)
-    const during = Promise.allSettled(names.map(name => world.locks(0).tryAcquire(name)))
-    await world.pass(5_000)
-    expect(held.signal.reason.message).toMatch(/fewer than 2 members/)
-    expect((await world.until(during)).filter(({ status }) => status === 'fulfilled')).toEqual([])
-    await expect(world.until(world.locks(0).once('tick', () => {}, { wait: 100 }))).rejects.toMatchObject({
-      code: 'ERR_MESH_NO_QUORUM'
-    })
-    await expect(world.until(world.locks(0).using('other', () => {}, { wait: 100 }))).rejects.toMatchObject({
-      code: 'ERR_MESH_LOCK_TIMEOUT',
-      cause: { code: 'ERR_MESH_NO_QUORUM' }
-    })
-    await world.until(mesh(world.t, 0).cache('pages', { ttl: '1m' }).set('home', 'html'))
-    await acquired(world, 1, 'order-1')
-  })
-
-  it.each([1, 2, 3])(
-    'lets processes that find each other late run a tick once (seed %i)',
-    { tags: ['long'] },
-    async seed => {
-      const world = await World.apart(3, { minMembers: 2 }, seed)
-      const work = vi.fn()
-      const ran = Promise.all(times(3, i => world.locks(i).once('seed', work)))
-      await world.pass(2_000)
-      expect(work).not.toHaveBeenCalled()
-      world.t.heal()
-      expect((await world.until(ran)).sort()).toEqual([false, false, true])
-      expect(work).toHaveBeenCalledOnce()
-    }
-  )
-
-  it.each([1, 2, 3])(
-    'shows a process that is found last what the others have run and hold (seed %i)',
-    { tags: ['long'] },
-    async seed => {
-      const world = await World.apart(3, { minMembers: 2 }, seed)
-      const names = times(12, i => `job-${i}`)
-      const work = vi.fn()
-      const late = Promise.all(names.map(name => world.locks(2).once(name, work)))
-      for (const name of names) void world.locks(2).using(name, work, { wait: '1m' })
-      world.t.heal()
-      world.t.cut([2], [0, 1])
-      await world.until(Promise.all(names.map(name => world.locks(0).once(name, () => {}))))
-      for (const name of names) await acquired(world, 0, name)
-      world.t.heal()
-      expect(await world.until(late)).not.toContain(true)
-      await world.pass(1_000)
-      expect(work).not.toHaveBeenCalled()
-    }
-  )
-
-  it('does not let a tick wait until the others have forgotten it', { tags: ['long'] }, async () => {
-    const world = await World.of(3, { minMembers: 2 })
-    world.t.cut([0], [1, 2])
-    await world.pass(6_000)
-    const work = vi.fn()
-    const ran = Promise.allSettled(times(2, i => world.locks(i).once('tick', work, { ttl: '2s' })))
-    await world.pass(2_500)
-    world.t.heal()
-    expect(await world.until(ran)).toMatchObject([{ reason: { code: 'ERR_MESH_NO_QUORUM' } }, { value: true }])
-    expect(work).toHaveBeenCalledOnce()
-  })
-
-  it('ends the wait of a tick when its signal aborts, and when the member leaves', async () => {
-    const world = await World.of(1, { minMembers: 2 })
-    const stopping = new AbortController()
-    const cancelled = world.locks(0).once('a', never, { signal: stopping.signal })
-    const left = world.locks(0).once('b', never)
-    stopping.abort(new Error('stopped'))
-    await expect(world.until(cancelled)).rejects.toThrow('stopped')
-    void mesh(world.t, 0).leave()
-    await expect(world.until(left)).rejects.toMatchObject({ code: 'ERR_MESH_LEFT' })
-  })
-})
-
 it('says what is wrong with an argument', async () => {
   const world = await World.of(1)
   const locks = world.locks(0)
@@ -305,7 +225,6 @@ it('says what is wrong with an argument', async () => {
   expect(() => createLocks(member, { ttl: 30 })).toThrow(
     "Expected the ttl of a lock to be a duration from 1 s to 1 d, got 30. Write '10s', or a number of milliseconds."
   )
-  expect(() => createLocks(member, { minMembers: 0 })).toThrow(/minMembers to be a whole number/)
   expect(() => locks.lead('outbox', undefined as never)).toThrow(/the work in lead to be a function/)
   await expect(locks.tryAcquire('')).rejects.toThrow(/the name in tryAcquire to be a string/)
   await expect(locks.using('a', never, { timeout: 1 } as never)).rejects.toThrow(/'timeout'.*are ttl, wait, signal/)

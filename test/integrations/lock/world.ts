@@ -23,15 +23,15 @@ export class World {
   }
 
   /** Members that have started without finding each other. They do so after `t.heal()`. */
-  static async apart(size: number, options: LocksOptions, seed: number): Promise<World> {
-    const t = cluster(size, { seed })
+  static async apart(size: number, options: ClusterOptions): Promise<World> {
+    const t = cluster(size, options)
     for (let i = 1; i < size; i++)
       t.cut(
         [i],
         times(i, earlier => earlier)
       )
-    await t.until(Promise.all(times(size, i => mesh(t, i).ready())))
-    return World.#around(t, options)
+    await t.until(Promise.all(times(size, i => mesh(t, i).ready({ members: 1 }))))
+    return World.#around(t, {})
   }
 
   static #around(t: Cluster, options: LocksOptions): World {
