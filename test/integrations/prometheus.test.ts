@@ -80,6 +80,18 @@ it('answers for all members of the mesh or of the host, and counts those that do
   ])
 })
 
+it('shows which member has no quorum, and which cannot reach the witness', { tags: ['long'] }, async () => {
+  const t = cluster(3, { seed: 151, witness: true })
+  await t.run('5s')
+  t.cut([0], [1, 2])
+  t.cutWitness([1])
+  await t.run('10s')
+  const gauge = (name: string) =>
+    t.meshes.flatMap(member => samplesIn(metricsText(member as Mesh), name)).map(line => line.at(-1))
+  expect(gauge('cachemesh_without_quorum')).toEqual(['1', '0', '0'])
+  expect(gauge('cachemesh_witness_unreachable')).toEqual(['0', '1', '0'])
+})
+
 it('names a straggler, also if it does not answer in time', async () => {
   const t = cluster(4, { seed: 1 })
   await t.run('5s')
