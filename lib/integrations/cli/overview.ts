@@ -5,6 +5,7 @@
  * from a few seconds ago. With a window of one second, the hit ratio of a quiet cache would fluctuate.
  */
 import type { CacheStats, Health, Member, MemberStats } from '../../index.ts'
+import { type QuorumState, quorumOf } from '../shared/quorum.ts'
 
 /** The number of partitions in a mesh, which turns `primaryPartitions` into a share. */
 const PARTITIONS = 4_096
@@ -23,7 +24,7 @@ export interface Rates {
   readonly hitRatio: number | null
 }
 
-export interface MemberRow extends Rates {
+export interface MemberRow extends Rates, QuorumState {
   readonly id: string
   readonly name: string
   readonly state: string
@@ -115,6 +116,7 @@ function memberFacts(member: Member, report: MemberStats | undefined): Omit<Memb
     name: member.name,
     state: stateOf(member, report),
     straggler: member.straggler,
+    ...quorumOf(report),
     keyShare: primaryPartitions / PARTITIONS,
     memoryBytes,
     memoryLimitBytes,
@@ -125,6 +127,7 @@ function memberFacts(member: Member, report: MemberStats | undefined): Omit<Memb
 
 function stateOf({ status, straggler }: Member, report: MemberStats | undefined): string {
   if (status !== 'alive') return status
+  if (!quorumOf(report).hasQuorum) return 'no quorum'
   return straggler ? 'straggler' : (report?.state ?? 'silent')
 }
 

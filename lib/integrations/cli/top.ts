@@ -1,6 +1,7 @@
 /** `top`: a live table of members and caches. */
 import type { Mesh } from '../../index.ts'
 import { short, sizeText } from '../shared/amounts.ts'
+import { quorumNotices } from '../shared/quorum.ts'
 import { type Answer, type Call, textLines } from './call.ts'
 import { withMesh } from './connect.ts'
 import { type Column, percentText, stragglerNotes, table } from './format.ts'
@@ -60,12 +61,17 @@ export function answerOf(meshName: string, { members, caches }: Overview): Answe
   const columns = MEMBER_COLUMNS.filter(({ title }) => hasFiles || title !== 'DISK')
   const lines = [
     ...textLines([`The mesh '${meshName}' has ${size}.`, '']),
-    ...table(columns, members, ({ straggler, safeToStop }) => straggler || safeToStop?.ok !== true),
+    ...table(columns, members, needsAttention),
+    ...textLines(quorumNotices(members).flatMap(sentences => ['', ...sentences])),
     ...stragglerNotes(members),
     ...textLines(['']),
     ...table(CACHE_COLUMNS, caches)
   ]
   return { lines, json: { members, caches }, isUpdate: true }
+}
+
+function needsAttention({ hasQuorum, isWitnessUnreachable, straggler, safeToStop }: MemberRow): boolean {
+  return !hasQuorum || isWitnessUnreachable || straggler || safeToStop?.ok !== true
 }
 
 function safeText({ safeToStop, straggler }: MemberRow): string {

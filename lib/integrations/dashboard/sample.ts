@@ -14,12 +14,13 @@ import {
   type Mesh,
   quantileMs
 } from '../../index.ts'
+import { type QuorumState, quorumNotices, quorumOf } from '../shared/quorum.ts'
 
 type Reads = CacheStats['reads']
 type Source = keyof Reads
 
 /** One member in a `Sample`. */
-export interface MemberSample {
+export interface MemberSample extends QuorumState {
   /** Its unique id in the mesh. */
   readonly id: string
   /** Its name for people, such as `'web-1[4711]'`. */
@@ -78,6 +79,8 @@ export interface Sample {
   readonly mesh: string
   /** One entry for each member. */
   readonly members: readonly MemberSample[]
+  /** Says in words which members have no quorum, or cannot reach the witness. Usually empty. */
+  readonly notices: readonly string[]
   /** The reads and the calls of the origin since the members started. */
   readonly total: {
     readonly reads: Reads
@@ -167,21 +170,24 @@ export class Tallies {
     this.#sampledAtMs = nowMs
     this.moved = step.moved
     const partitions = sum([...known.values()], ({ report }) => report.stats.primaryPartitions)
+    const samples = members.map(member => ({
+      id: member.id,
+      name: member.name,
+      host: member.host,
+      isSelf: member.self,
+      status: member.status,
+      weight: member.weight,
+      isSilent: (known.get(member.id)?.missed ?? 0) > MISSED_MAX,
+      isStraggler: member.straggler,
+      readsPerSecond: perSecond(steps.get(member.id)?.reads, seconds),
+      ...quorumOf(known.get(member.id)?.report),
+      ...stateOf(known.get(member.id)?.report, partitions)
+    }))
     return {
       at,
       mesh: mesh.name,
-      members: members.map(member => ({
-        id: member.id,
-        name: member.name,
-        host: member.host,
-        isSelf: member.self,
-        status: member.status,
-        weight: member.weight,
-        isSilent: (known.get(member.id)?.missed ?? 0) > MISSED_MAX,
-        isStraggler: member.straggler,
-        readsPerSecond: perSecond(steps.get(member.id)?.reads, seconds),
-        ...stateOf(known.get(member.id)?.report, partitions)
-      })),
+      members: samples,
+      notices: quorumNotices(samples).map(sentences => sentences.join(' ')),
       total: {
         reads: total.reads,
         originCalls: total.originCalls,

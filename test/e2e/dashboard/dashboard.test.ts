@@ -287,6 +287,16 @@ describe.skipIf(isMissing)('the dashboard', () => {
     await opened.close()
   })
 
+  it('marks a member without a quorum, and shows the notices', async () => {
+    const sample = crowdedSample()
+    const members = sample.members.slice(0, 4).map((member, i) => ({ ...member, hasQuorum: i !== 3 }))
+    const notices = ['web-3[3] has no quorum.', 'web-0[0] cannot reach the witness.']
+    const opened = await phoneWith({ ...sample, members, notices })
+    await opened.locator('#members-ring .no-quorum', { hasText: 'no quorum' }).waitFor()
+    expect(await opened.getByRole('alert').innerText()).toBe(notices.join('\n'))
+    await opened.close()
+  })
+
   it('shows who leaves and who joins', async () => {
     const [, , last] = shops
     await last?.ask('leave')

@@ -44,3 +44,19 @@ it.each([
   expect(row).toEqual({ text: expect.stringContaining(safeToStop), style: 'yellow' })
   expect(lines.map(({ text }) => text).join(' ')).toMatch(/web\[2\] is a straggler: .* read from their backups/)
 })
+
+it('marks the members that have no quorum or cannot reach the witness, and explains it below the table', () => {
+  const reports = new Map([
+    ['id2', reportOf(2, { stats: { withoutQuorum: 1 }, missingMembers: ['web[9]'] })],
+    ['id3', reportOf(3, { stats: { witnessUnreachable: 1 } })],
+    ['id4', reportOf(4)]
+  ])
+  const members = [memberOf(2), memberOf(3), memberOf(4)]
+  const { lines } = answerOf('shop', overviewOf([{ atMs: 0, members, reports }]))
+  const marked = lines.filter(({ style }) => style === 'yellow').map(({ text }) => text.split(/ {2,}/, 2))
+  expect(marked.map(([name]) => name)).toEqual(['web[2]', 'web[3]'])
+  expect(marked[0]).toEqual(['web[2]', 'no quorum'])
+  expect(lines.map(({ text }) => text)).toEqual(
+    expect.arrayContaining(['web[2] has no quorum.', 'It cannot reach web[9].', 'web[3] cannot reach the witness.'])
+  )
+})

@@ -25,6 +25,7 @@ interface Counts {
   readonly stats?: Partial<MemberStats['stats']>
   readonly regions?: MemberStats['regions']
   readonly origins?: MemberStats['origins']
+  readonly missingMembers?: readonly string[]
 }
 
 /** The report of a member. Metrics that no test needs are missing. */
@@ -49,6 +50,7 @@ export function reportOf(pid: number, counts: Counts = {}): MemberStats {
     regions,
     origins,
     warnings,
+    missingMembers: counts.missingMembers ?? [],
     health: { safeToStop: { ok: true, reasons: [] } }
   } as unknown as MemberStats
 }

@@ -98,6 +98,13 @@ describe('a sample', () => {
     expect(looks[1]?.map(({ share }) => share)).toEqual([0.5, 0.5])
   })
 
+  it('says which member has no quorum, and whom it misses', () => {
+    const reports = [reportOf(1), reportOf(2, { stats: { withoutQuorum: 1 }, missingMembers: ['web[3]'] })]
+    const { members, notices } = new Tallies().sample({ name: 'shop', members: [one, two] }, reports, 0, 0)
+    expect(members).toMatchObject([{ hasQuorum: true }, { hasQuorum: false, missingMembers: ['web[3]'] }])
+    expect(notices).toEqual([expect.stringContaining('web[2] has no quorum. It cannot reach web[3].')])
+  })
+
   it('marks a straggler even without its report', () => {
     const mesh = { name: 'shop', members: [one, memberOf(2, { straggler: true })] }
     const { members } = new Tallies().sample(mesh, [reportOf(1)], 0, 0)

@@ -30,8 +30,9 @@ for (const [source, meaning] of Object.entries(SOURCES)) {
   rates.set(source, rate)
 }
 
-export function showMetrics({ mesh, members, total, perSecond }) {
+export function showMetrics({ mesh, members, notices, total, perSecond }) {
   setText(byId('title'), titleOf(mesh, members))
+  setText(byId('notices'), notices.join('\n'))
   const { originCallsSaved, originCalls, originCallsFailed } = total
   setText(byId('saved'), countText(originCallsSaved))
   const calls = originCalls === 1 ? 'once' : `${countText(originCalls)} times`

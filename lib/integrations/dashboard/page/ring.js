@@ -219,11 +219,12 @@ function anchorOf(cos) {
   return cos < -0.25 ? 'end' : 'middle'
 }
 
-function stateOf({ status, isSilent, isStraggler }, joinedAt, departedAt) {
+function stateOf({ status, isSilent, isStraggler, hasQuorum }, joinedAt, departedAt) {
   if (departedAt !== undefined) return 'departed'
   if (status !== 'alive') return status
   if (isStraggler) return 'straggler'
   if (isSilent) return 'suspect'
+  if (!hasQuorum) return 'no-quorum'
   return performance.now() - joinedAt < NEW_MS ? 'new' : ''
 }
 
@@ -233,6 +234,7 @@ function noteOf({ share, arriving, refilling, isSelf, weight }, state, letters) 
     [state === 'departed', 'has departed', 'departed'],
     [state === 'suspect', 'does not answer', 'silent'],
     [state === 'straggler', 'is a straggler', 'straggler'],
+    [state === 'no-quorum', 'has no quorum', 'no quorum'],
     [state === 'leaving', 'is leaving', 'leaving'],
     [arriving > 0, 'gets more keys', 'filling'],
     [refilling > 0, 'is warming up', 'warming'],
