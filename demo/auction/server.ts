@@ -7,7 +7,7 @@
 import { createServer } from 'node:http'
 import { createMesh } from 'cachemesh'
 import { createLocks } from 'cachemesh/lock'
-import { followPostgres } from 'cachemesh/postgres'
+import { followPostgres, postgresWitness } from 'cachemesh/postgres'
 import { expressStore } from 'cachemesh/rate-limit'
 import { sessionStore } from 'cachemesh/session'
 import { createAdapter } from 'cachemesh/socket.io'
@@ -44,7 +44,10 @@ if (!MESH_NAME || !DATABASE_URL || !SESSION_SECRET) {
   throw new Error('Expected the variables MESH_NAME, DATABASE_URL and SESSION_SECRET. `npm run example` sets them.')
 }
 
-const mesh = await createMesh({ name: MESH_NAME })
+const mesh = await createMesh({
+  name: MESH_NAME,
+  witness: postgresWitness({ connect: () => new Client(DATABASE_URL) })
+})
 const app = express()
 const server = createServer(app)
 
