@@ -4,6 +4,7 @@
  * - `shop.ts` serves its pages through the mesh. It runs in five processes, and is the file to read first.
  * - `database.ts` is its database, in a process of its own. It is PostgreSQL, if the package PGlite is installed.
  * - `load.ts` sends visitors.
+ * - `witness.ts` decides which side of a split serves, with the option `--witness`.
  * - `scenario.ts` has the buttons of the dashboard. They kill, freeze, add, restart and separate processes, and more.
  *
  * This process has the dashboard. It is a member too, but of weight 0, so it stores no keys.
@@ -26,6 +27,7 @@ import { Counter, describe, NO_METRICS } from './metrics.ts'
 import { DemoError, start } from './processes.ts'
 import { Scenario } from './scenario.ts'
 import { Shops } from './shops.ts'
+import { startWitness, witnessAt } from './witness.ts'
 
 export { DemoError }
 
@@ -36,7 +38,7 @@ const PORTS_TRIED = 100
 const FIRST_VISITS = 200
 
 /** Runs for `seconds`. Rejects with a `DemoError` if the user can fix the cause. */
-export async function runDemo({ members, port: firstPort, seconds, hasLoad }: DemoOptions): Promise<void> {
+export async function runDemo({ members, port: firstPort, seconds, hasLoad, hasWitness }: DemoOptions): Promise<void> {
   // `process.exit` stops the child processes too.
   for (const [signal, code] of Object.entries({ SIGINT: 130, SIGTERM: 143, SIGHUP: 129 })) {
     process.once(signal, () => process.exit(code))
@@ -44,7 +46,7 @@ export async function runDemo({ members, port: firstPort, seconds, hasLoad }: De
   const server = createServer()
   const port = await listen(server, firstPort)
   console.log(`
-  Starting a shop with ${members} processes that share one cache.
+  Starting a shop with ${members} processes that share one cache${hasWitness ? ', and have a witness' : ''}.
 
   The code of one process is in ${relative('', join(import.meta.dirname, 'shop.js'))}. Ctrl-C ends the demo.
 `)
@@ -53,11 +55,15 @@ export async function runDemo({ members, port: firstPort, seconds, hasLoad }: De
   const openPage = pageOf(server)
   // Demos that run at the same time have different ports, which keeps their meshes apart.
   const name = `demo-${port}`
-  const [database, mesh] = await Promise.all([start('database.js', []), createMesh({ name, weight: 0, log: false })])
+  const witnessUrl = hasWitness ? await startWitness() : undefined
+  const [database, mesh] = await Promise.all([
+    start('database.js', []),
+    createMesh({ name, weight: 0, witness: witnessAt(witnessUrl), log: false })
+  ])
   mesh.on('join', member => log(`${nameOf(member)} has joined`))
   mesh.on('suspect', member => log(`${nameOf(member)} does not answer`))
   mesh.on('leave', member => log(`${nameOf(member)} has departed`))
-  const shops = new Shops(name, database.url, temporaryFolder())
+  const shops = new Shops(name, database.url, temporaryFolder(), witnessUrl)
   const visitors = new Visitors(shops)
   const visits = visitors.watch()
   starting = () => `${members - shops.running.length} of ${members} processes`

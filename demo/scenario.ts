@@ -48,6 +48,8 @@ export class Scenario {
   readonly #databaseUrl: string
   /** The processes on the other side of the split network. */
   #farSide: readonly Shop[] = []
+  /** The side of the split network that has lost the quorum. Empty without a witness. */
+  #withoutQuorum: readonly Shop[] = []
   /** The button that was pressed last, until it has completed. */
   #last: Turn | undefined
 
@@ -75,16 +77,18 @@ export class Scenario {
     )
     const all = served.reduce((sum, readers) => sum + readers, 0)
     const calls = (await countCalls(this.#databaseUrl, id)) - callsBefore
-    return `${counted(all, 'reader')}, ${counted(calls, 'database call')}, ${secondsSince(beganMs)}.${reasonFor(calls)}`
+    const reason = this.#withoutQuorum.length > 0 ? ' Each process without a quorum loads by itself.' : reasonFor(calls)
+    return `${counted(all, 'reader')}, ${counted(calls, 'database call')}, ${secondsSince(beganMs)}.${reason}`
   }
 
   async #kill(report: Report): Promise<string> {
-    const [victim] = this.#shops.shuffled() as [Shop]
+    const [victim, ...survivors] = this.#shops.shuffled() as [Shop, ...Shop[]]
     const visits = this.#visitors.watch()
     victim.process.kill('SIGKILL')
     report(`Process ${victim.pid} was killed, without a chance to say goodbye.`)
     const noticedAfter = await until('the others notice it', () => this.#memberOf(victim) === undefined)
     report(`The others noticed it after ${noticedAfter}. They have copies of its values, and share its keys.`)
+    if (survivors.length === 1) return `The last process has no backup until you add one. Meanwhile: ${visits()}.`
     const copiedAfter = await until('each value has a copy again', async () => {
       const members = await this.#mesh.allMemberStats()
       return members.every(({ stats }) => stats.partitionsWithoutBackup === 0)
@@ -136,6 +140,8 @@ export class Scenario {
       const beganMs = performance.now()
       for (const shop of shops) shop.process.kill('SIGKILL')
       report(`All processes were killed at once. Their ${counted(values, 'value')} are only on the disk.`)
+      if (this.#shops.hasWitness)
+        report('The new processes wait 10 s, until the witness shows that the old ones are gone.')
       const callsBefore = await countCalls(this.#databaseUrl)
       await Promise.all(shops.map(() => this.#shops.add()))
       const openAfter = secondsSince(beganMs)
@@ -158,24 +164,42 @@ export class Scenario {
     for (const shop of running) shop.process.send(far.includes(shop) ? nearPorts : farPorts)
     cutOff(farPorts)
     report(`${counted(far.length, 'process', 'processes')} of ${running.length} cannot reach the others any more.`)
+    if (this.#shops.hasWitness) return `${await this.#untilOneSideServes()} Meanwhile: ${visits()}.`
     const after = await until('this side goes on alone', () => !this.#mesh.members.some(isFar))
+    report('Without a witness, both sides serve. To compare, start the demo with --witness.')
     return `After ${after}, each side went on alone. This dashboard shows one side. Meanwhile: ${visits()}.`
   }
 
-  /** Changes a price, and then heals the network. The far side learns the price only after that, or from PostgreSQL. */
+  /** Either side can win a tie. */
+  async #untilOneSideServes(): Promise<string> {
+    const { running } = this.#shops
+    const near = running.filter(shop => !this.#farSide.includes(shop))
+    const after = await until('only one side serves', async () => {
+      const quorums = await Promise.all(running.map(shop => shop.request<boolean>('/quorum')))
+      const hasQuorum = (shop: Shop): boolean | undefined => quorums[running.indexOf(shop)]
+      const [winners, losers] = near.every(hasQuorum) ? [near, this.#farSide] : [this.#farSide, near]
+      this.#withoutQuorum = losers
+      return winners.every(hasQuorum) && !losers.some(hasQuorum)
+    })
+    const [winner, loser] = this.#withoutQuorum === near ? ['the other', 'This'] : ['this', 'The other']
+    return `After ${after}, only ${winner} side had a quorum. ${loser} side reads from the database, and refuses writes.`
+  }
+
+  /** Changes a price, and then heals the network. The other side learns the price only after that, or from PostgreSQL. */
   async #heal(report: Report): Promise<string> {
     const { running } = this.#shops
-    const near = running.find(shop => !this.#farSide.includes(shop))
-    if (this.#farSide.length === 0 || near === undefined) return 'The network is whole. Split it first.'
+    const writer = running.find(shop => this.#takesWrites(shop))
+    if (this.#farSide.length === 0 || writer === undefined) return 'The network is whole. Split it first.'
     const path = `/products/${rareProduct()}`
     // The network heals in any case, also if a busy process does not answer.
-    const newCents = await this.#changePriceHere(near, path, report).catch((error: Error) => {
+    const newCents = await this.#changePriceAt(writer, path, report).catch((error: Error) => {
       report(`No price was changed before: ${error.message}`)
       return undefined
     })
     cutOff([])
     for (const shop of running) shop.process.send([])
     this.#farSide = []
+    this.#withoutQuorum = []
     const healedAfter = await until('all are one mesh', () =>
       running.every(shop => this.#memberOf(shop)?.status === 'alive')
     )
@@ -187,14 +211,14 @@ export class Scenario {
   }
 
   /** Returns the new price. */
-  async #changePriceHere(near: Shop, path: string, report: Report): Promise<number> {
+  async #changePriceAt(writer: Shop, path: string, report: Report): Promise<number> {
     const newCents = Math.max(...(await this.#pricesCents(path))) + 1
     // The other side has just loaded the old price. The later write wins, so wait out the clock skew between the sides.
     await sleep(CLOCKS_APART_MS)
-    await near.persist(`${path}?priceCents=${newCents}`, { method: 'PUT' })
+    await writer.persist(`${path}?priceCents=${newCents}`, { method: 'PUT' })
     const old = (await this.#pricesCents(path)).filter(cents => cents !== newCents).length
     report(
-      `A price was changed on this side. ${counted(old, 'process', 'processes')} on the other side still had the old one.`
+      `A price was changed on one side. ${counted(old, 'process', 'processes')} on the other side still had the old one.`
     )
     return newCents
   }
@@ -210,15 +234,19 @@ export class Scenario {
     report(`A price is changed in one process and read in another right after that, ${WRITES} times.`)
     let old = 0
     for (let i = 0; i < WRITES; i++) {
-      const [here, there] = this.#shops.shuffled() as [Shop, Shop]
+      const shops = this.#shops.shuffled()
+      const here = shops.find(shop => this.#takesWrites(shop)) as Shop
+      const there = shops.find(shop => shop !== here) as Shop
       const path = `/products/${popularProduct()}`
       const oldCents = await priceCents(there, path)
       await here.persist(`${path}?priceCents=${oldCents + 1}`, { method: 'PUT' })
       // A merchant may have changed the price again, so only the old one is wrong.
       if ((await priceCents(there, path)) === oldCents) old++
     }
-    const reason = this.#farSide.length === 0 ? '' : ' The network is split, so one side does not hear of the other.'
-    return `${WRITES} writes, ${old} old reads.${reason}`
+    const result = `${WRITES} writes, ${old} old reads.`
+    if (this.#farSide.length === 0) return result
+    if (this.#shops.hasWitness) return `${result} The side without a quorum reads from the database.`
+    return `${result} The network is split, so each side misses the writes of the other.`
   }
 
   /**
@@ -275,6 +303,10 @@ export class Scenario {
       })
       return result
     }
+  }
+
+  #takesWrites(shop: Shop): boolean {
+    return !this.#withoutQuorum.includes(shop)
   }
 
   #memberOf(shop: Shop): Member | undefined {

@@ -9,14 +9,16 @@ import { POPULAR, type Product, type ProductPage } from './catalogue.ts'
 import { announce } from './child.ts'
 import { cutOff } from './network.ts'
 import { Client, hasPostgres } from './postgres.ts'
+import { witnessAt } from './witness.ts'
 
-const [meshName = '', databaseUrl = '', folder = ''] = process.argv.slice(2)
+const [meshName = '', databaseUrl = '', folder = '', witnessUrl] = process.argv.slice(2)
 
 // An application needs no such line. It lets the demo split the network.
 process.on('message', ports => cutOff(ports as number[]))
 
-// With `persist`, the values come back from the disk after all processes have exited.
-const mesh = await createMesh({ name: meshName, persist: folder })
+// With `persist`, the values come back from the disk after all processes have exited. With a `witness`, only one side
+// of a split network serves.
+const mesh = await createMesh({ name: meshName, persist: folder, witness: witnessAt(witnessUrl) })
 const products = mesh.cache('products', {
   ttl: '10m',
   // A missing product is loaded once, however many processes and readers ask for it.
@@ -57,6 +59,7 @@ async function readForMany(id: string, readers: number): Promise<number> {
 }
 
 async function answer({ method, url = '' }: IncomingMessage): Promise<unknown> {
+  if (url === '/quorum') return mesh.hasQuorum
   const [, id, option, value = ''] = /^\/products\/(\d+)(?:\?(priceCents|readers)=(\d{1,6}))?$/.exec(url) ?? []
   if (id === undefined) return undefined
   if (option === 'readers') return readForMany(id, Number(value))

@@ -56,11 +56,13 @@ export class Shops {
   readonly running: Shop[] = []
   /** While true, the visitors send no requests. */
   isClosed = false
+  readonly hasWitness: boolean
   readonly #args: readonly string[]
 
-  /** Each process gets the name of the mesh, the address of the database, and the folder for its files. */
-  constructor(meshName: string, databaseUrl: string, folder: string) {
-    this.#args = [meshName, databaseUrl, folder]
+  /** Each process gets the name of the mesh, the folder for its files, and the addresses of database and witness. */
+  constructor(meshName: string, databaseUrl: string, folder: string, witnessUrl: string | undefined) {
+    this.hasWitness = witnessUrl !== undefined
+    this.#args = [meshName, databaseUrl, folder, ...(witnessUrl === undefined ? [] : [witnessUrl])]
   }
 
   /** Starts one more process. Resolves when it is a member of the mesh and serves pages. */

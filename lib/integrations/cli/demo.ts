@@ -18,6 +18,8 @@ export interface DemoOptions {
   /** Infinity: the demo runs until it is interrupted. */
   readonly seconds: number
   readonly hasLoad: boolean
+  /** With a witness, only one side of a split serves. */
+  readonly hasWitness: boolean
 }
 
 interface Demo {
@@ -32,7 +34,8 @@ export async function demo({ options }: Call): Promise<void> {
     members: wholeNumber('--members', members, 2, 9),
     port: wholeNumber('--port', port, 0, 65_535),
     seconds: seconds === undefined ? Number.POSITIVE_INFINITY : wholeNumber('--seconds', seconds, 1, 86_400),
-    hasLoad: !options['no-load']
+    hasLoad: !options['no-load'],
+    hasWitness: options.witness === true
   }
   const { runDemo, DemoError }: Demo = await import(PROGRAM)
   await runDemo(checked).catch(error => {

@@ -1,5 +1,5 @@
 /**
- * `cachemesh demo` from outside, as two scenarios: it starts, shows its dashboard, does what a button says, and exits.
+ * `cachemesh demo` from outside, as three scenarios: it starts, shows its dashboard, does what a button says, and exits.
  * The buttons are pressed by HTTP, as the dashboard does it.
  *
  * @module-tag long
@@ -19,9 +19,9 @@ const WITHOUT_PGLITE = `--import=${pathToFileURL(join(PROGRAMS, 'cli/without-pgl
 const CHANGE = 'Change a price in the database'
 
 /** Starts the demo with three processes, and waits until visitors have come. */
-async function startDemo(extraEnv?: NodeJS.ProcessEnv) {
+async function startDemo(extraEnv?: NodeJS.ProcessEnv, flags: readonly string[] = []) {
   const dir = mkdtempSync(join(tmpdir(), 'cachemesh-demo-'))
-  const demo = spawn(process.execPath, [PROGRAM, 'demo', '--port', '0', '--members', '3'], {
+  const demo = spawn(process.execPath, [PROGRAM, 'demo', '--port', '0', '--members', '3', ...flags], {
     env: plainEnv(dir, extraEnv),
     stdio: ['ignore', 'pipe', 'pipe']
   })
@@ -79,4 +79,13 @@ it('the demo runs without PostgreSQL, and says how to get it', async () => {
     /Run npm install cachemesh @electric-sql\/pglite, and then npx cachemesh/
   )
   expect(await press('Write here, read there'), output()).toBe('30 writes, 0 old reads.')
+})
+
+it('the demo with a witness has no old read in a split, even without PostgreSQL', async () => {
+  const { press, output } = await startDemo({ NODE_OPTIONS: WITHOUT_PGLITE }, ['--witness'])
+  expect(await press('Split the network'), output()).toMatch(/only this side had a quorum/)
+  expect(await press('Write here, read there'), output()).toMatch(/^30 writes, 0 old reads\./)
+  expect(await press('Heal it'), output()).toMatch(/^All 3 processes showed the new price/)
+  await press('Kill a process')
+  expect(await press('Kill a process'), output()).toMatch(/^The last process has no backup/)
 })
