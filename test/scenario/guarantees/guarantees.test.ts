@@ -5,9 +5,9 @@
 import { readFileSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
 import { namespaceOf } from '../../../lib/cluster/topology/cache-definition.ts'
-import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
+import type { Cluster, ClusterOptions, CutKind } from '../../../lib/testing.ts'
 import { keysOfFirstPartitions } from '../../support/placed.ts'
-import { formed, mesh } from '../../support/scenario.ts'
+import { formed, mesh, times } from '../../support/scenario.ts'
 import {
   BUSY_PARTITIONS,
   type Call,
@@ -27,6 +27,13 @@ interface Period {
   readonly endMs: number
 }
 
+interface Fault extends Period {
+  /** The members that had no quorum when it ended. */
+  readonly withoutQuorum: readonly number[]
+  /** The partitions whose primary and backup were both among them when it began. */
+  readonly cutOffPartitions: readonly number[]
+}
+
 interface Row {
   /** The first cell. */
   readonly fault: string
@@ -36,18 +43,19 @@ interface Row {
   /** Default: 3, each on its own machine. */
   readonly members?: number
   readonly options?: ClusterOptions['options']
+  readonly witness?: true
   /** Seeds that have failed once. They run in addition to seed 1. */
   readonly moreSeeds?: readonly number[]
   /** It runs in `npm test`. */
   readonly isQuick?: true
   /** The damage that may remain after the fault. Default: none. */
-  readonly mayRemain?: (damage: Damage, fault: Period) => boolean
+  readonly mayRemain?: (damage: Damage, fault: Fault) => boolean
   /** Damage that the page warns of, and that this test must therefore show. */
   readonly shows?: Damage['kind']
   /** The wrong results that a read of a session may have. Default: none. */
-  readonly mayRead?: (wrong: WrongRead, fault: Period) => boolean
+  readonly mayRead?: (wrong: WrongRead, fault: Fault) => boolean
   /** The calls that may fail. Default: none. */
-  readonly mayFail?: (call: Call, fault: Period) => boolean
+  readonly mayFail?: (call: Call, fault: Fault) => boolean
   /** The calls that may take longer than `waitMsMax`, up to their deadline. Default: none. */
   readonly mayBeSlow?: (call: Call, fault: Period, all: readonly Call[]) => boolean
   /** The longest that any other call may take, in virtual time. */
@@ -62,10 +70,36 @@ const RECONNECT_MS = 5_000
 const DEADLINE_MS = 5_100
 /** A `get` with a loader waits about 150 ms for the mesh. */
 const LOAD_MS_MAX = 200
+/** It waits this much longer while its key moves. */
+const MOVE_MS = 1_500
 const OVERLOADED = 'member-0'
 const OVERLOADED_TURN_MS = 1_000
 /** With such turns, the others know of a straggler within this time. */
 const RECOGNITION_MS = 3_000
+
+/** Two of five members are cut off, so some keys have no replica on the larger side. */
+const SPLIT_WITH_WITNESS: Row = {
+  fault: 'Split of up to an hour, with a `witness`',
+  inject: t => splitWithQuorum(t, '80s', [0, 1], [2, 3, 4]),
+  members: 5,
+  witness: true,
+  mayRemain: wasAddedAtCut,
+  mayRead: missesCutOffKey,
+  mayFail: (call, fault) => lacksQuorum(call, fault) || isAddOfCutOffKey(call, fault),
+  waitMsMax: DEADLINE_MS
+}
+
+const SPLIT_WITH_MIN_MEMBERS: Row = {
+  fault: 'Split of up to an hour, with `minMembers` above half',
+  inject: t => splitWithQuorum(t, '80s', [0, 1], [2, 3, 4]),
+  members: 5,
+  options: { minMembers: 3 },
+  mayRemain: (damage, fault) => wasAddedAtCut(damage, fault) || wasGivenUpAfter(60_000, damage, fault),
+  shows: 'restarted',
+  mayRead: missesCutOffKey,
+  mayFail: (call, fault) => lacksQuorum(call, fault) || isAddOfCutOffKey(call, fault),
+  waitMsMax: DEADLINE_MS
+}
 
 const ROWS: readonly Row[] = [
   { fault: 'Rolling deploy', inject: deploy, moreSeeds: [43_000_001], waitMsMax: 100 },
@@ -109,14 +143,9 @@ const ROWS: readonly Row[] = [
     mayFail: isAddInFirstMinute,
     waitMsMax: DEADLINE_MS
   },
-  {
-    fault: 'Any split, with `minMembers` above half',
-    inject: t => split(t, '20s'),
-    options: { minMembers: 2 },
-    mayRemain: (damage, fault) => wasNotReplicated(damage, fault) || wasAddedBeforeRefusal(damage, fault),
-    mayFail: isOfSmallerSide,
-    waitMsMax: DEADLINE_MS
-  },
+  SPLIT_WITH_WITNESS,
+  SPLIT_WITH_MIN_MEMBERS,
+  { fault: 'The witness is down', inject: loseWitness, witness: true, waitMsMax: 100 },
   {
     fault: 'All processes stop',
     inject: killAndRestartAll,
@@ -155,6 +184,29 @@ const CRASH_WITH_MUCH_DATA: Row = {
   waitMsMax: 1_000
 }
 
+/** Other cases that the rows about a quorum cover. */
+const QUORUM_VARIANTS: Readonly<Record<string, Row>> = {
+  'behind a firewall that rejects': {
+    ...SPLIT_WITH_WITNESS,
+    inject: t => splitWithQuorum(t, '20s', [0, 1], [2, 3, 4], 'refuse')
+  },
+  'in a mesh of two': { ...SPLIT_WITH_WITNESS, inject: t => splitWithQuorum(t, '20s', [0], [1]), members: 2 },
+  'into two halves': { ...SPLIT_WITH_WITNESS, inject: t => splitWithQuorum(t, '20s', [0, 1], [2, 3]), members: 4 },
+  'if connections are refused': {
+    ...SPLIT_WITH_MIN_MEMBERS,
+    inject: t => splitWithQuorum(t, '20s', [0, 1], [2, 3, 4], 'refuse'),
+    mayRemain: (damage, fault) => wasAddedAtCut(damage, fault) || wasGivenUpAfter(2_500, damage, fault)
+  },
+  'that cuts off one process': {
+    fault: SPLIT_WITH_MIN_MEMBERS.fault,
+    inject: t => splitWithQuorum(t, '20s', [0], [1, 2]),
+    options: { minMembers: 2 },
+    mayRemain: wasAddedAtCut,
+    mayFail: lacksQuorum,
+    waitMsMax: DEADLINE_MS
+  }
+}
+
 describe('one fault at a time', () => {
   it('has a test for each row of the page', () => {
     const page = readFileSync(new URL('../../../lib/docs/concepts/consistency.md', import.meta.url), 'utf8')
@@ -168,11 +220,14 @@ describe('one fault at a time', () => {
       it(`${row.fault} (seed ${seed})`, { tags: row.isQuick ? [] : ['long'] }, () => check(row, seed))
 
   it('A process crashes, and the repair takes long', { tags: ['long'] }, () => check(CRASH_WITH_MUCH_DATA, 1))
+
+  for (const [variant, row] of Object.entries(QUORUM_VARIANTS))
+    it(`${row.fault}, ${variant}`, { tags: ['long'] }, () => check(row, 1))
 })
 
 async function check(row: Row, seed: number): Promise<void> {
-  const { members = 3, options = {}, mayRemain, mayRead, mayFail, mayBeSlow } = row
-  const t = await formed(members, { seed, newIds: true, options, start: declareCaches })
+  const { members = 3, options = {}, witness = false, mayRemain, mayRead, mayFail, mayBeSlow } = row
+  const t = await formed(members, { seed, newIds: true, options, witness, start: declareCaches })
   // A member is more patient with the others in its first 5 s.
   await t.run('5s')
   await row.prepare?.(t)
@@ -182,10 +237,14 @@ async function check(row: Row, seed: number): Promise<void> {
   await app.burst()
 
   const startMs = t.now
+  const replicas = times(BUSY_PARTITIONS, partition => t.partsOf(0).topology.replicasOf(partition, 1))
   app.readClosely()
   await row.inject(t, app)
   app.readClosely()
-  const fault = { startMs, endMs: t.now }
+  const withoutQuorum = [...app.serving].filter(index => !mesh(t, index).hasQuorum)
+  const isCutOff = (id: string): boolean => withoutQuorum.some(index => mesh(t, index).id === id)
+  const cutOffPartitions = replicas.flatMap((ids, partition) => (ids.every(isCutOff) ? [partition] : []))
+  const fault = { startMs, endMs: t.now, withoutQuorum, cutOffPartitions }
   await t.run('3s')
   app.stop()
   await t.run('10s')
@@ -200,7 +259,8 @@ async function check(row: Row, seed: number): Promise<void> {
   expect(wrongReads.map(wrong => `${describeCall(wrong.read)} saw ${describeDamage(wrong)}`)).toEqual([])
   const limitOf = (call: Call): number => {
     if (mayBeSlow?.(call, fault, app.calls)) return DEADLINE_MS
-    return call.operation === 'load' ? LOAD_MS_MAX : row.waitMsMax
+    if (call.operation !== 'load') return row.waitMsMax
+    return beganInRejoin(call, fault) ? MOVE_MS + LOAD_MS_MAX : LOAD_MS_MAX
   }
   const isLate = (call: Call): boolean => (call.endMs ?? t.now) - call.startMs > limitOf(call)
   expect(app.calls.filter(call => isLate(call) || (call.error && !mayFail?.(call, fault))).map(describeCall)).toEqual(
@@ -280,6 +340,30 @@ async function split(t: Cluster, duration: `${number}s`, one = [0], other = [1, 
   t.heal()
 }
 
+/** One side loses its quorum: the smaller one, or either of two halves. */
+async function splitWithQuorum(
+  t: Cluster,
+  duration: `${number}s`,
+  smaller: number[],
+  larger: number[],
+  kind?: CutKind
+): Promise<void> {
+  t.cut(smaller, larger, kind)
+  await t.run(duration)
+  const withoutQuorum = [...smaller, ...larger].filter(index => !mesh(t, index).hasQuorum)
+  expect(smaller.length === larger.length ? [smaller, larger] : [smaller]).toContainEqual(withoutQuorum)
+  t.heal()
+}
+
+/** A row expires after 10 s without a renewal. Both the outage and the time after it are longer than that. */
+async function loseWitness(t: Cluster): Promise<void> {
+  t.cutWitness()
+  await t.run('30s')
+  expect(t.meshes.map(member => member.stats().witnessUnreachable)).toEqual([1, 1, 1])
+  t.healWitness()
+  await t.run('20s')
+}
+
 async function killAndRestartAll(t: Cluster, app: Workload): Promise<void> {
   app.takeOut(0, 1, 2)
   for (const index of [0, 1, 2]) t.crash(index)
@@ -320,13 +404,40 @@ function isAheadOfBackup(read: Call, all: readonly Call[]): boolean {
     .some(({ endMs }) => endMs !== undefined && lastTurn.startMs <= endMs && endMs <= lastTurn.endMs)
 }
 
-function wasAddedBeforeRefusal({ cache, kind, changes }: Damage, fault: Period): boolean {
-  return cache === 'counts' && kind === 'lost' && changes.some(change => beganBeforeRefusal(change, fault))
+/** An add does not wait for its backup, and a side accepts calls until it notices that it has no quorum. */
+function wasAddedAtCut(damage: Damage, fault: Fault): boolean {
+  if (damage.cache !== 'counts' || damage.kind !== 'lost') return false
+  const unnoticed = { startMs: fault.startMs - REPLICATION_MS, endMs: fault.startMs + 2_500 }
+  return (
+    wasNotReplicated(damage, fault) || damage.changes.some(add => lacksQuorum(add, fault) && beganIn(add, unnoticed))
+  )
 }
 
-/** With `minMembers`, the smaller side accepts calls until it notices the split. */
-function beganBeforeRefusal(call: Call, { startMs }: Period): boolean {
-  return isOfSmallerSide(call) && beganIn(call, { startMs: startMs - REPLICATION_MS, endMs: startMs + 2_500 })
+function lacksQuorum(call: Call, fault: Fault): boolean {
+  return call.operation !== 'load' && fault.withoutQuorum.includes(call.by) && isInSplit(call, fault)
+}
+
+function isOfCutOffKey(call: Call, fault: Fault): boolean {
+  return call.partition !== undefined && fault.cutOffPartitions.includes(call.partition) && isInSplit(call, fault)
+}
+
+function isAddOfCutOffKey(call: Call, fault: Fault): boolean {
+  return call.operation === 'add' && isOfCutOffKey(call, fault)
+}
+
+function missesCutOffKey({ read, kind }: WrongRead, fault: Fault): boolean {
+  return kind === 'lost' && isOfCutOffKey(read, fault)
+}
+
+/** Without a witness, the larger side gives up on the keys that only the smaller one holds. */
+function wasGivenUpAfter(ms: number, { kind, changes }: Damage, fault: Fault): boolean {
+  const late = changes.filter(change => isOfCutOffKey(change, fault) && (change.endMs ?? 0) >= fault.startMs + ms)
+  if (kind === 'restarted') return late.some(({ error }) => error === undefined)
+  return kind === 'outdated' && late.some(hasShortTtl)
+}
+
+function beganInRejoin(call: Call, { withoutQuorum, endMs }: Fault): boolean {
+  return withoutQuorum.length > 0 && beganIn(call, { startMs: endMs, endMs: endMs + RECONNECT_MS })
 }
 
 function wasChangedInLastSecond({ kind, changes }: Damage, { startMs }: Period): boolean {
