@@ -40,12 +40,13 @@ describe('the checker of reachable values', () => {
     holders: readonly number[],
     openSinceMs: (one: number, other: number) => number,
     isInSync = true,
-    { minMembers = false, withMajorityMs = 0 } = {}
+    { minMembers = false, withMajorityMs = 0, rejoinedAtMs = Number.NEGATIVE_INFINITY } = {}
   ): void => {
     const paths = { openSinceMs, lastWithMs: () => withMajorityMs }
     const knobs = { members: 3, minMembers, witness: false }
     const checker = reachableValuesAreRead(paths, { wasInSync: () => isInSync }, () => holders, knobs)
     const call: ClientCall = { ...FAILED, cache: 'plain' }
+    checker.quorumRegained?.(1, rejoinedAtMs)
     checker.callBegan?.(call)
     checker.callEnded?.(call)
   }
@@ -58,6 +59,11 @@ describe('the checker of reachable values', () => {
     judge([], () => 0)
     judge([1], (_, other) => (other === 1 ? 150 : 0))
     judge([1], () => 0, false)
+  })
+
+  it('allows a failure only in the minute after the holder has rejoined its quorum', () => {
+    judge([1], () => 0, true, { rejoinedAtMs: FAILED.beganMs - 59_000 })
+    expect(() => judge([1], () => 0, true, { rejoinedAtMs: FAILED.beganMs - 60_000 })).toThrow(/^reachable values/)
   })
 
   it('allows a failure with `minMembers` only if the holder reaches too few members', () => {

@@ -310,12 +310,14 @@ describe('a wrong setup', () => {
 
   it('makes the start fail, while any other error of the witness does not', async () => {
     const t = cluster(1, { seed: 15_150 })
-    const startWith = (error: Error, address: string): Promise<void> =>
-      newcomer(t, nobody, { address, options: { witness: { connect: () => Promise.reject(error) } } }).start()
+    const startWith = (error: Error, address: string): Promise<void> => {
+      const connect = () => t.sleep('3s').then(() => Promise.reject(error))
+      return newcomer(t, nobody, { address, options: { witness: { connect } } }).start()
+    }
     const noTable = new MeshError('ERR_MESH_OPTION', 'Create the table.')
     expect(await errorOf(t, startWith(noTable, 'one:7700'))).toBe(noTable)
     const started = watch(t, startWith(new Error('refused'), 'other:7700'))
-    await t.run('2s')
+    await t.run('5s')
     expect(started.state).toBe('fulfilled')
   })
 
