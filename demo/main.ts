@@ -4,7 +4,7 @@
  * - `shop.ts` serves its pages through the mesh. It runs in five processes, and is the file to read first.
  * - `database.ts` is its database, in a process of its own. It is PostgreSQL, if the package PGlite is installed.
  * - `load.ts` sends visitors.
- * - `witness.ts` decides which side of a split serves, with the option `--witness`.
+ * - `witness.ts` decides which side of a split serves, with the option `--with-witness`.
  * - `scenario.ts` has the buttons of the dashboard. They kill, freeze, add, restart and separate processes, and more.
  *
  * This process has the dashboard. It is a member too, but of weight 0, so it stores no keys.

@@ -166,7 +166,7 @@ export class Scenario {
     report(`${counted(far.length, 'process', 'processes')} of ${running.length} cannot reach the others any more.`)
     if (this.#shops.hasWitness) return `${await this.#untilOneSideServes()} Meanwhile: ${visits()}.`
     const after = await until('this side goes on alone', () => !this.#mesh.members.some(isFar))
-    report('Without a witness, both sides serve. To compare, start the demo with --witness.')
+    report('Without a witness, both sides serve. To compare, start the demo with --with-witness.')
     return `After ${after}, each side went on alone. This dashboard shows one side. Meanwhile: ${visits()}.`
   }
 

@@ -1,5 +1,5 @@
 /**
- * The witness of `demo --witness`: a table in the memory of the main process, which the others reach over HTTP. So the
+ * The witness of `demo --with-witness`: a table in the memory of the main process, which the others reach over HTTP. So the
  * demo needs no PostgreSQL. An application uses `postgresWitness` instead.
  */
 import { once } from 'node:events'

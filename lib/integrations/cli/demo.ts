@@ -35,7 +35,7 @@ export async function demo({ options }: Call): Promise<void> {
     port: wholeNumber('--port', port, 0, 65_535),
     seconds: seconds === undefined ? Number.POSITIVE_INFINITY : wholeNumber('--seconds', seconds, 1, 86_400),
     hasLoad: !options['no-load'],
-    hasWitness: options.witness === true
+    hasWitness: options['with-witness'] === true
   }
   const { runDemo, DemoError }: Demo = await import(PROGRAM)
   await runDemo(checked).catch(error => {

@@ -95,7 +95,7 @@ export const OPTIONS = {
   port: { type: 'string', value: '<port>', help: 'The port of the dashboard, or the next free one. Default: 4100.' },
   seconds: { type: 'string', value: '<number>', help: 'Exit after this time. Default: at Ctrl-C.' },
   'no-load': { type: 'boolean', help: 'The shop has no visitors.' },
-  witness: { type: 'boolean', help: 'The shop has a witness, so only one side of a split serves.' },
+  'with-witness': { type: 'boolean', help: 'The shop has a witness, so only one side of a split serves.' },
   help: { type: 'boolean', short: 'h', help: 'Explain the command.' },
   version: { type: 'boolean', help: 'Print the version of cachemesh.' }
 } as const satisfies Record<string, Option>

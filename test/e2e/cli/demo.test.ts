@@ -82,7 +82,7 @@ it('the demo runs without PostgreSQL, and says how to get it', async () => {
 })
 
 it('the demo with a witness has no old read in a split, even without PostgreSQL', async () => {
-  const { press, output } = await startDemo({ NODE_OPTIONS: WITHOUT_PGLITE }, ['--witness'])
+  const { press, output } = await startDemo({ NODE_OPTIONS: WITHOUT_PGLITE }, ['--with-witness'])
   expect(await press('Split the network'), output()).toMatch(/only this side had a quorum/)
   expect(await press('Write here, read there'), output()).toMatch(/^30 writes, 0 old reads\./)
   expect(await press('Heal it'), output()).toMatch(/^All 3 processes showed the new price/)
