@@ -40,7 +40,8 @@ it('gives prom-client the same samples that the text has', async () => {
 
 it('has each metric that the pages, their alerts and the dashboard for Grafana name', async () => {
   const root = join(import.meta.dirname, '../..')
-  const namesIn = (file: string) => readFileSync(join(root, file), 'utf8').match(/\bcachemesh_\w+/g) ?? []
+  // `cachemesh_witness` is the schema of a table.
+  const namesIn = (file: string) => readFileSync(join(root, file), 'utf8').match(/\bcachemesh_(?!witness\b)\w+/g) ?? []
   const named = [...pagesOf(root), 'demo/grafana.json'].flatMap(namesIn)
   // A histogram has its own name only in the line with its type.
   const known = metricsText(await busyMember()).match(/(?<=^|^# TYPE )cachemesh_\w+/gm) as string[]

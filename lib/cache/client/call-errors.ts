@@ -30,8 +30,8 @@ export function listOf(names: Names, members: readonly PeerId[]): string {
 }
 
 /**
- * True if the mesh gave no answer: it was unreachable, late or overloaded, or this member has no quorum or has left. An error of the
- * loader counts as an answer.
+ * True if the mesh gave no answer: it was unreachable, late or overloaded, or this member has no quorum or has left.
+ * An error of the loader counts as an answer.
  */
 export function isNoAnswer(error: unknown): boolean {
   return isMeshError(error) && NO_ANSWER_CODES.has(error.code)
