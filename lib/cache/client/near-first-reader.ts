@@ -35,8 +35,7 @@ export class NearFirstReader {
   }
 
   #entryOf(definition: CacheDefinition, encodedKey: string, from: From, copy?: Copy): NearEntry | undefined {
-    if (from === 'primary' || this.#readCoalescer.isBypassing) return undefined
-    const entry = this.#nearOf(definition)?.entryOf(encodedKey, copy)
+    const entry = from === 'primary' ? undefined : this.#nearOf(definition)?.entryOf(encodedKey, copy)
     if (entry !== undefined) this.#readCoalescer.noteSeen(definition, entry)
     return entry
   }

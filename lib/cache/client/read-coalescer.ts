@@ -58,11 +58,6 @@ export class ReadCoalescer {
     return this.#deps.decodePacer.waitingCallers > 0
   }
 
-  /** True while this member has no quorum. Reads then ignore every copy in this process, and call their loader. */
-  get isBypassing(): boolean {
-    return !this.#deps.topology.hasQuorum()
-  }
-
   /**
    * Reads a key from the local store if this member is its primary. The bytes are a view into the store, so decode them
    * within this turn.
