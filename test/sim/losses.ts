@@ -41,6 +41,7 @@ export class Losses {
   readonly #leaves: { readonly atMs: number; readonly remaining: number }[] = []
   readonly #separations: Separation[] = []
   readonly #inSyncPeriods: InSyncPeriod[] = []
+  readonly #overloads: Period[] = []
   /** A new process has a wall clock of its own. */
   readonly #startedAtMs: number[] = []
 
@@ -85,7 +86,17 @@ export class Losses {
     else this.#separations.push({ fromMs: nowMs, toMs: Number.POSITIVE_INFINITY, largerSide })
   }
 
+  /** A member has turns of 150 ms or more from now on, until the separation ends. */
+  overloadBegan(nowMs: number): void {
+    this.#overloads.push({ fromMs: nowMs, toMs: Number.POSITIVE_INFINITY })
+  }
+
+  wasOverloaded(fromMs: number, toMs: number): boolean {
+    return this.#overloads.some(overload => overload.toMs >= fromMs && overload.fromMs <= toMs)
+  }
+
   separationEnded(nowMs: number): void {
+    for (const overload of this.#overloads) overload.toMs = Math.min(overload.toMs, nowMs)
     const last = this.#separations.at(-1)
     if (last !== undefined && this.isSeparated) last.toMs = nowMs
   }

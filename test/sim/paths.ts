@@ -92,6 +92,12 @@ export class Paths {
     return isSame && since.filter(({ isWhole }) => !isWhole).length <= 1
   }
 
+  /** True if all live members reached each other directly during that time. */
+  wasWhole(fromMs: number, toMs: number): boolean {
+    const before = this.#reachabilities.findLastIndex(reachability => reachability.fromMs <= fromMs)
+    return this.#reachabilities.slice(Math.max(0, before)).every(each => each.isWhole || each.fromMs > toMs)
+  }
+
   #isOpen(one: number, other: number): boolean {
     const isReady = [one, other].every(index => this.#cluster().meshes[index]?.state === 'ready')
     return isReady && this.#cluster().canReach(one, other) && ![one, other].some(this.#isWaiting)

@@ -40,11 +40,22 @@ describe('the checker of reachable values', () => {
     holders: readonly number[],
     openSinceMs: (one: number, other: number) => number,
     isInSync = true,
-    { minMembers = false, withMajorityMs = 0, rejoinedAtMs = Number.NEGATIVE_INFINITY } = {}
+    {
+      minMembers = false,
+      withMajorityMs = 0,
+      rejoinedAtMs = Number.NEGATIVE_INFINITY,
+      isOverloaded = false,
+      isWhole = true
+    } = {}
   ): void => {
-    const paths = { openSinceMs, lastWithMs: () => withMajorityMs }
+    const paths = { openSinceMs, lastWithMs: () => withMajorityMs, wasWhole: () => isWhole }
     const knobs = { members: 3, minMembers, witness: false }
-    const checker = reachableValuesAreRead(paths, { wasInSync: () => isInSync }, () => holders, knobs)
+    const checker = reachableValuesAreRead(
+      paths,
+      { wasInSync: () => isInSync, wasOverloaded: () => isOverloaded },
+      () => holders,
+      knobs
+    )
     const call: ClientCall = { ...FAILED, cache: 'plain' }
     checker.quorumRegained?.(1, rejoinedAtMs)
     checker.callBegan?.(call)
@@ -64,6 +75,13 @@ describe('the checker of reachable values', () => {
   it('allows a failure only in the minute after the holder has rejoined its quorum', () => {
     judge([1], () => 0, true, { rejoinedAtMs: FAILED.beganMs - 59_000 })
     expect(() => judge([1], () => 0, true, { rejoinedAtMs: FAILED.beganMs - 60_000 })).toThrow(/^reachable values/)
+  })
+
+  it('allows a failure with a quorum if it meets an overload and a cut, but not for one of them', () => {
+    const faults = { minMembers: true, withMajorityMs: 200, isOverloaded: true, isWhole: false }
+    judge([1], () => 0, true, faults)
+    for (const fewer of [{ minMembers: false }, { isOverloaded: false }, { isWhole: true }])
+      expect(() => judge([1], () => 0, true, { ...faults, ...fewer })).toThrow(/^reachable values/)
   })
 
   it('allows a failure with `minMembers` only if the holder reaches too few members', () => {

@@ -3,7 +3,7 @@
  * addresses in the rows to discovery, and removes the row of this member when that stops.
  */
 import { within } from '../../base/async.ts'
-import { isMeshError } from '../../base/errors.ts'
+import { isMeshError, type MeshError } from '../../base/errors.ts'
 import type { DiscoverySource } from '../../base/ports/discovery.ts'
 import type { Clock } from '../../base/ports/runtime.ts'
 import type { Address, PeerId } from '../../base/ports/transport.ts'
@@ -23,8 +23,9 @@ export interface WitnessDriverDeps {
 export class WitnessDriver implements DiscoverySource {
   readonly name = 'witness'
   readonly #deps: WitnessDriverDeps
-  /** Resolves when the first exchange has ended, with its error if it has failed. */
-  readonly #firstExchange = Promise.withResolvers<unknown>()
+  readonly #firstExchange = Promise.withResolvers<void>()
+  /** Set if the last exchange has failed because of a wrong setup. */
+  #setupError: MeshError | undefined
 
   constructor(deps: WitnessDriverDeps) {
     this.#deps = deps
@@ -34,7 +35,8 @@ export class WitnessDriver implements DiscoverySource {
   perform(exchange: WitnessExchange): void {
     const { witness, step } = this.#deps
     const ended = (event: MembershipEvent, error?: unknown): void => {
-      this.#firstExchange.resolve(error)
+      this.#setupError = isMeshError(error, 'ERR_MESH_OPTION') ? error : undefined
+      this.#firstExchange.resolve()
       step(event)
     }
     witness.exchange(exchange).then(
@@ -48,10 +50,14 @@ export class WitnessDriver implements DiscoverySource {
     return this.#deps.voterMajority.poller.rows.addresses
   }
 
-  /** Throws if the witness reports a wrong setup, such as a missing table. A witness that is down is no error. */
-  async checkSetup(): Promise<void> {
-    const error = await within(this.#deps.clock, FIND_MS_MAX, this.#firstExchange.promise)
-    if (isMeshError(error, 'ERR_MESH_OPTION')) throw error
+  /** Resolves when the first exchange has ended, or has taken as long as a discovery source may. */
+  async whenTried(): Promise<void> {
+    await within(this.#deps.clock, FIND_MS_MAX, this.#firstExchange.promise)
+  }
+
+  /** Throws if the witness has reported a wrong setup, such as a missing table. A witness that is down is no error. */
+  checkSetup(): void {
+    if (this.#setupError !== undefined) throw this.#setupError
   }
 
   /** If the row cannot be removed, it expires. */

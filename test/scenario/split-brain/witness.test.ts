@@ -305,6 +305,16 @@ describe('a whole mesh keeps its quorum', () => {
   })
 })
 
+it('a witness that hangs adds nothing to a start that waits for a hanging member', async () => {
+  const t = await withWitness(4, 15_144, { seeds: [0] })
+  await t.until(mesh(t, 2).leave())
+  t.cutWitness()
+  t.pause(1)
+  t.restart(2)
+  while (mesh(t, 0).members.some(({ id }) => id === 'member-1')) await t.run(100)
+  await t.until(mesh(t, 2).ready(), '1s')
+})
+
 describe('a wrong setup', () => {
   const nobody = { name: 'nobody', find: () => [] }
 
