@@ -31,7 +31,7 @@ describe('a peer', () => {
         links: fake({ has: () => is.linked ?? true }),
         client: fake({ isSilent: () => is.silent ?? false }),
         stragglerDetector: { stragglers: new Set(is.straggling ? ['a'] : []) },
-        membership: fake({ peers: fake({ isSuspect: () => is.suspected ?? false }) })
+        membership: fake({ quorum: fake(), peers: fake({ isSuspect: () => is.suspected ?? false }) })
       }
     )
 
