@@ -11,7 +11,7 @@
  * when it begins, the callers of the previous step have run, and the clock shows what they took.
  */
 import type { Clock } from '../base/ports/runtime.ts'
-import type { EventLoopMonitor } from '../cluster/membership/event-loop-monitor.ts'
+import type { WorkloadMonitor } from '../cluster/workload/workload-monitor.ts'
 
 const STEPS_PER_TURN_MAX = 16
 /** Results beyond this number are delivered in the next turn, however long it gets. That slows the intake down again. */
@@ -21,7 +21,7 @@ export class ResultQueue {
   /** True from the first queued result until the queue has drained. */
   isActive = false
   readonly #clock: Clock
-  readonly #eventLoop: Pick<EventLoopMonitor, 'setBacklog'>
+  readonly #workload: Pick<WorkloadMonitor, 'hasBacklog'>
   readonly #turnMs: number
   /** The callers whose results are ready, oldest first. */
   readonly #waiting: (() => void)[] = []
@@ -31,9 +31,9 @@ export class ResultQueue {
   /** It grows while callers are cheap, so that a long queue does not need a step for each. */
   #resultsPerStep = 1
 
-  constructor(clock: Clock, eventLoop: Pick<EventLoopMonitor, 'setBacklog'>, turnMs: number) {
+  constructor(clock: Clock, workload: Pick<WorkloadMonitor, 'hasBacklog'>, turnMs: number) {
     this.#clock = clock
-    this.#eventLoop = eventLoop
+    this.#workload = workload
     this.#turnMs = turnMs
   }
 
@@ -90,7 +90,7 @@ export class ResultQueue {
     const { length } = this.#waiting
     this.#step = undefined
     this.#resultsPerStep = length > 0 && this.#hasTimeLeft ? Math.min(2 * this.#resultsPerStep, length) : 1
-    this.#eventLoop.setBacklog(length > 0)
+    this.#workload.hasBacklog = length > 0
     if (length > 0) this.#scheduleTurn()
     else this.isActive = false
   }

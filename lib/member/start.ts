@@ -3,7 +3,8 @@
  *
  *   listen ─▶ discover the others ─▶ features restore records ─▶ receive copies ─▶ take the partitions
  *
- * The application waits only a moment for the last two steps. Until they complete, the other members answer for it.
+ * The application waits only a moment for the last two steps. Until they complete, the other members answer for it. In
+ * a busy mesh, it does not wait at all, and they take much longer (`cluster/topology/join-pacer.ts`).
  */
 import { pause, waitUntil } from '../base/async.ts'
 import type { Modules } from './build-member.ts'
@@ -24,35 +25,42 @@ export async function joinMesh({
   links,
   replicator,
   membership,
+  joinPacer,
   lifecycles
 }: Modules): Promise<string | undefined> {
   const addresses = await transport.start(links)
   replicator.start()
   await membership.join(addresses)
+  joinPacer.joined()
   let placementId: string | undefined
   for (const lifecycle of lifecycles) placementId = (await lifecycle.joined?.()) ?? placementId
   return placementId
 }
 
 export async function beginToServe(modules: Modules, placementId: string | undefined): Promise<void> {
-  const { clock, log, lifecycles } = modules
+  const { clock, log, joinPacer, lifecycles } = modules
   // Log errors here, because nothing awaits this promise once the pause has ended.
   const taking = takeWeight(modules, placementId).catch((err: unknown) =>
     log.error({ err }, 'This member could not take its keys, and the others keep them. Restart it.')
   )
-  await Promise.race([taking, pause(clock, placementId === undefined ? COPY_MS_MAX : RETURN_MS_MAX)])
+  if (placementId !== undefined) await Promise.race([taking, pause(clock, RETURN_MS_MAX)])
+  else if (!joinPacer.servesFirst) await Promise.race([taking, pause(clock, COPY_MS_MAX)])
   for (const lifecycle of lifecycles) await lifecycle.serving?.()
 }
 
 /** Receives copies of the records before taking their partitions, so that it can serve them immediately. */
 async function takeWeight(
-  { clock, settings, replicator, membership }: Modules,
+  { clock, settings, replicator, membership, joinPacer }: Modules,
   placementId: string | undefined
 ): Promise<void> {
   const { weight } = settings
-  if (weight === 0) return
-  await replicator.prepare(weight, clock.monotonic() + WEIGHTLESS_MS_MAX, placementId !== undefined)
-  membership.takeWeight(weight, placementId)
+  // A member that has restored its records needs no copies. They would only grow older during a wait.
+  if (joinPacer.servesFirst && placementId === undefined) await joinPacer.whenTakeoverIsDue()
+  if (weight > 0) {
+    await replicator.prepare(weight, clock.monotonic() + WEIGHTLESS_MS_MAX, placementId !== undefined)
+    membership.takeWeight(weight, placementId)
+  }
+  joinPacer.tookOver()
   // The other members may be restarting too. Until the partitions have synced, a read would have to load values that
   // they are restoring.
   if (placementId !== undefined)

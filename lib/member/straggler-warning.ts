@@ -32,7 +32,7 @@ function warn({ holderRouter, throttledLog, topology }: StragglerWarningDeps, pe
   // An application with a data thread may block as it likes.
   if (!holderRouter.confirmsLate(peer)) return
   throttledLog.warn(
-    { err: 'stalls', peer, type: 'stragglers', code: 'CACHEMESH_STRAGGLER', quietMs: QUIET_MS },
-    `${topology.nameOf(peer)} is a straggler: its event loop stalls again and again. Until it recovers, its keys are read from their backups, other processes take over its loads, and it gets no near copies. Writes of its keys still wait for it. Give it more CPU time or fewer requests, or look for what blocks it.`
+    { err: 'hiccups', peer, type: 'stragglers', code: 'CACHEMESH_STRAGGLER', quietMs: QUIET_MS },
+    `${topology.nameOf(peer)} is a straggler: its event loop is repeatedly blocked. Until it recovers, its keys are read from their backups, other processes take over its loads, and it gets no near copies. Writes of its keys still wait for it. Give it more CPU time or fewer requests, or look for what blocks it.`
   )
 }

@@ -22,7 +22,7 @@ export function warnOfTimeouts({ client, clock, throttledLog, topology }: Contex
     if (seconds.length < SECONDS_MIN) return
     throttledLog.warn(
       { err: 'timeouts', peer, type: 'calls', code: 'CACHEMESH_TIMEOUTS', quietMs: QUIET_MS },
-      `${topology.nameOf(peer)} answers too late again and again, so calls fail or reads go to your database. If it or this process warns with CACHEMESH_BUSY, begin there. Otherwise the network is probably full, or loses packets: check the traffic and the TCP retransmissions of both hosts.`
+      `${topology.nameOf(peer)} answers too late again and again, so calls fail or reads go to your database. If it or this process warns with CACHEMESH_LAGGING, begin there. Otherwise the network is probably full, or loses packets: check the traffic and the TCP retransmissions of both hosts.`
     )
   })
 }

@@ -44,7 +44,11 @@ export class Process {
   msPerTurn = 0
   /** Other programs have the CPU during these turns. */
   isStarved = false
+  /** The share of a core that the application uses in turns that are too short to delay anything. */
+  cpuShare = 0
+  /** The CPU time of slow turns, and that of `cpuShare` up to `cpuShareSinceMs`. */
   cpuMs = 0
+  cpuShareSinceMs = 0
   /** The time of the last turn. All events at this very moment belong to it. */
   lastTurnMs = 0
   readonly heldEvents: ScheduledEvent[] = []
@@ -101,7 +105,8 @@ export class World {
     return {
       monotonic,
       wall: () => WALL_START_MS + bornMs + monotonic() + this.#sleptMs + process.wallSkewMs,
-      cpuMs: () => process.cpuMs,
+      cpuMs: () => this.#cpuMsOf(process),
+      cpuLimit: () => Number.POSITIVE_INFINITY,
       after: (ms, fn) => this.#setTimer(process, monotonic, Math.max(ms, 0.001), fn),
       defer: fn => {
         this.after(0, process, fn)
@@ -206,6 +211,16 @@ export class World {
     process.msPerTurn = msPerTurn
     process.isStarved = isStarved
     if (!process.paused) this.#release(process.heldEvents.splice(0))
+  }
+
+  useCpu(process: Process, share: number): void {
+    process.cpuMs = this.#cpuMsOf(process)
+    process.cpuShare = share
+    process.cpuShareSinceMs = this.#awakeMs
+  }
+
+  #cpuMsOf({ cpuMs, cpuShare, cpuShareSinceMs }: Process): number {
+    return cpuMs + cpuShare * (this.#awakeMs - cpuShareSinceMs)
   }
 
   /**

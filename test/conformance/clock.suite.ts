@@ -41,6 +41,10 @@ export function clockSuite(name: string, makeWorld: () => ClockWorld): void {
       expect(seen).toEqual([...seen].sort((a, b) => a - b))
     })
 
+    test('cpuLimit is above 0', () => {
+      expect(makeWorld().clock.cpuLimit()).toBeGreaterThan(0)
+    })
+
     test('after runs its function once, not in the same turn and not too early', async () => {
       const { clock, settle } = makeWorld()
       for (const ms of [0, 1, 2, 5, 10, 17.5, 30]) {

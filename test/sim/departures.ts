@@ -18,6 +18,8 @@ const KEYS = times(60, i => `key-${i}`)
 const LISTS = KEYS.slice(0, 4)
 /** Backups get only the new end of a list with more than 8 KB. */
 const FIRST_ITEM = 'x'.repeat(10_000)
+/** A member does not count as busy in the first 15 s after the mesh has formed. */
+const BECOME_BUSY_MS = 12_000
 const DEPARTS_AT_MS = 500
 const CALLS_END_MS = 5_000
 const DEPLOY_MS_MAX = 20_000
@@ -55,6 +57,8 @@ export interface DepartureKnobs {
   readonly hasRegion: boolean
   /** The fault of a member that leaves, between it and another one. `cutAndLost`: their dials fail too. */
   readonly leaveFault: 'none' | 'stall' | 'lostLink' | 'cut' | 'cutAndLost'
+  /** The members use 90 % of a core, so a new one serves first, until a member departs. */
+  readonly busy: boolean
 }
 
 type Call = (member: Mesh, key: string) => Promise<unknown>
@@ -133,6 +137,7 @@ class DepartureHistory implements History {
       atOnce: this.#pick([1, 2, 6]),
       hasRegion: this.#pick([true, false, false]),
       leaveFault: this.#pick(['none', 'stall', 'lostLink', 'cut', 'cutAndLost']),
+      busy: this.#random.fork('busy').float() < 0.5,
       ...knobs
     }
     const { members, hasClient, hasRegion } = this.#knobs
@@ -163,6 +168,7 @@ class DepartureHistory implements History {
   async play(): Promise<void> {
     const t = this.#t
     await t.run('6s')
+    if (this.#knobs.busy) await this.#becomeBusy()
     await t.until(keptOf(mesh(t, 0)).setMany(KEYS.map(key => [key, 1])))
     for (const key of LISTS) await t.until(listsOf(mesh(t, 0)).apply(key, 'RPUSH', FIRST_ITEM))
     await t.run('1s')
@@ -180,6 +186,11 @@ class DepartureHistory implements History {
     if (this.#far.length > 0) await t.run(REGION_LAG_MS_MAX)
     await t.until(this.#judge())
     if (this.#violation !== undefined) throw this.#violation
+  }
+
+  async #becomeBusy(): Promise<void> {
+    for (let index = 0; index < this.#knobs.members; index++) this.#t.useCpu(index, 0.9)
+    await this.#t.run(BECOME_BUSY_MS)
   }
 
   async #expectRegionsInSync(): Promise<void> {

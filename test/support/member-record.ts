@@ -8,6 +8,7 @@ export const record = (id: string, over: Partial<MemberFields> = {}): MemberFiel
   status: 'alive',
   weight: 1,
   nextWeight: 1,
+  joinsSlowly: false,
   placementId: '',
   servesSinceMs: 0,
   zone: '',

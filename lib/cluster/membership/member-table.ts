@@ -82,7 +82,7 @@ export class MemberTable {
   readonly #departedSinceMs = new Map<PeerId, number>()
   /** The end of the last stall that was long enough for others to declare this member dead. */
   stallEndedAtMs = Number.NEGATIVE_INFINITY
-  /** Extra time that peers get to respond while this process is starved (`starvation-detector.ts`). Usually 0. */
+  /** Extra time that peers get to respond while this process is starved (`workload/starvation-detector.ts`). Usually 0. */
   graceMs = 0
   /** The highest incarnations already reported by `declaredDead`: of a death record, and of a refutation. */
   #lastDeadIncarnation = 0

@@ -35,7 +35,7 @@ export interface MemberSample extends QuorumState {
   readonly weight: number
   /** True if it has missed several samples, so that its metrics are outdated. */
   readonly isSilent: boolean
-  /** True while its event loop keeps stalling, as `straggler` in `mesh.members`. It may be silent too. */
+  /** True while its event loop is repeatedly blocked, as `straggler` in `mesh.members`. It may be silent too. */
   readonly isStraggler: boolean
   /** Its share of the keys, from 0 to 1. */
   readonly share: number

@@ -190,7 +190,7 @@ describe('live events', () => {
     const address = await page()
     const reports = mesh.reports
     mesh.reports = [
-      reportOf(1, { warnings: [{ at: 5, code: 'CACHEMESH_BUSY', message: 'the event loop is blocked' }] })
+      reportOf(1, { warnings: [{ at: 5, code: 'CACHEMESH_LAGGING', message: 'the event loop is blocked' }] })
     ]
     const read = await textUntil(await fetch(`${address}/cachemesh/events`), 'blocked')
     mesh.reports = reports

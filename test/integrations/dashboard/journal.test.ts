@@ -7,7 +7,7 @@ it('writes each warning once, also if its process goes and comes back', () => {
   const mesh = new FakeMesh()
   const journal = new Journal(mesh, () => {})
   const look = (...ats: number[]): void => {
-    const warnings = ats.map(at => ({ at, code: 'CACHEMESH_BUSY', message: `warning ${at}` }))
+    const warnings = ats.map(at => ({ at, code: 'CACHEMESH_LAGGING', message: `warning ${at}` }))
     journal.noteWarnings([memberOf(7)], [reportOf(7, { warnings })])
   }
   look(1)

@@ -197,7 +197,7 @@ describe('the fuzzer finds', () => {
   })
 
   it('a member that uses the clock of a frame before it has checked the frame', async () => {
-    const times = { monotonic: () => 1, wall: () => 1, cpuMs: () => 1 }
+    const times = { monotonic: () => 1, wall: () => 1, cpuMs: () => 1, cpuLimit: () => 1 }
     const clock = { ...times, after: () => () => {}, defer: () => {} }
     const { onFrame } = Links.prototype
     vi.spyOn(Links.prototype, 'onFrame').mockImplementation(function (this: Links, peer, lane, bytes) {

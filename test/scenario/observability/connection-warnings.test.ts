@@ -118,14 +118,14 @@ describe('a member whose event loop runs late again and again', () => {
 
   it('warns once, and recommends a thread if its own code blocks it', async () => {
     expect(await warningsWhileLate(2, 190)).toMatchObject([
-      { code: 'CACHEMESH_BUSY', message: expect.stringMatching(/was blocked.*thread: true/) }
+      { code: 'CACHEMESH_LAGGING', message: expect.stringMatching(/was blocked.*thread: true/) }
     ])
   })
 
   it('warns of too little CPU time if other programs have the CPU', async () => {
     const warnings = await warningsWhileLate(2, 190, true)
     expect(warnings).toMatchObject([
-      { code: 'CACHEMESH_BUSY', message: expect.stringContaining('gets too little CPU time') }
+      { code: 'CACHEMESH_LAGGING', message: expect.stringContaining('gets too little CPU time') }
     ])
     expect(warnings[0]?.message).not.toContain('thread')
   })

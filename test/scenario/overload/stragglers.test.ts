@@ -53,7 +53,7 @@ function keyHeldBy(t: Cluster, ...members: readonly number[]): string {
 }
 
 describe('a member is a straggler', () => {
-  it('for all members while it stalls, even without any calls, and recovers by itself', async () => {
+  it('for all members while it has hiccups, even without any calls, and recovers by itself', async () => {
     const { t } = await meshWithLoader(4, 1440)
     const views: boolean[] = []
     mesh(t, 1).on('view', members => views.push(members.some(({ straggler }) => straggler)))
@@ -101,7 +101,7 @@ describe('a member is a straggler', () => {
     await overload(t, 0)
     const { post } = Outbox.prototype
     plant(Outbox.prototype, 'post', function (this: Outbox, peer, call, message) {
-      return message.type === 'strained' && !message.isStalling ? undefined : post.call(this, peer, call, message)
+      return message.type === 'hiccups' && !message.hasHiccups ? undefined : post.call(this, peer, call, message)
     })
     t.slow(0, 0)
     await t.run('6s')

@@ -12,7 +12,12 @@ function setUp() {
   const deferred: (() => void)[] = []
   clock.defer = run => void deferred.push(run)
   const backlog: boolean[] = []
-  const queue = new ResultQueue(clock, { setBacklog: hasBacklog => backlog.push(hasBacklog) }, TURN_MS)
+  const workload = {
+    set hasBacklog(hasBacklog: boolean) {
+      backlog.push(hasBacklog)
+    }
+  }
+  const queue = new ResultQueue(clock, workload, TURN_MS)
   const served: number[] = []
 
   /** A caller that makes some calls, and then works for `workMs`. */
@@ -86,6 +91,6 @@ it('keeps at most 4,096 results beyond the next turn', async () => {
 it('delivers results while the timers of an application are faked', async () => {
   vi.useFakeTimers()
   onTestFinished(() => void vi.useRealTimers())
-  const queue = new ResultQueue(nodeClock(), { setBacklog: () => {} }, TURN_MS)
+  const queue = new ResultQueue(nodeClock(), { hasBacklog: false }, TURN_MS)
   expect(await queue.add(Promise.resolve('row'))).toBe('row')
 })

@@ -5,7 +5,7 @@ import { bytesText, byId, countText, durationText, element, keyText, percentText
 const EVENTS_MAX = 60
 /** The share of reads inside the process covers this many samples, which come once a second. */
 const RECENT_SAMPLES = 10
-const STRAGGLER_TEXT = 'Its event loop keeps stalling, so its keys are read from their backups.'
+const STRAGGLER_TEXT = 'Its event loop is repeatedly blocked, so its keys are read from their backups.'
 
 const SOURCES = {
   near: 'its own copy',

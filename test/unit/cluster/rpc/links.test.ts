@@ -25,6 +25,7 @@ function helloOf(id: PeerId, over: Partial<MessageOf<'hello'>> = {}): MessageOf<
     placement: 5,
     record: record(id),
     region: '',
+    isBusy: false,
     ...over
   }
 }

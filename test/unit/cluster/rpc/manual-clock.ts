@@ -4,6 +4,8 @@ import type { Clock } from '../../../../lib/base/ports/runtime.ts'
 export class ManualClock implements Clock {
   nowMs = 1_000
   wallMs = 1_800_000_000_000
+  usedCpuMs = 0
+  cores = Number.POSITIVE_INFINITY
   #timers: { atMs: number; run: () => void }[] = []
   #deferred: (() => void)[] = []
 
@@ -16,7 +18,11 @@ export class ManualClock implements Clock {
   }
 
   cpuMs(): number {
-    return 0
+    return this.usedCpuMs
+  }
+
+  cpuLimit(): number {
+    return this.cores
   }
 
   after(ms: number, run: () => void): () => void {

@@ -1,23 +1,22 @@
 /**
- * Warns the operator if the event loop of this process is repeatedly delayed. Other members then wait for this one's
+ * Warns the operator if the event loop of this process keeps lagging. Other members then wait for this one's
  * keys, and nothing in their own logs shows why.
  *
  * CPU time distinguishes the two causes. An event loop that is blocked by its own code uses the CPU for as long as it
  * is late. A process that has used less than half of that was waiting, nearly always for a CPU that others were using.
  */
-import type { Logger } from '../ports/runtime.ts'
+import type { Logger } from '../../base/ports/runtime.ts'
+import { LAG_MS, type Tick } from './tick.ts'
 
-/** A shorter delay is usual on a machine with other work. */
-const LATE_MS = 50
 const WINDOW_MS = 60_000
 /** A process that blocks its event loop for 100 ms twice a second has about thirty late ticks in a minute. */
 const LATE_TICKS_MAX = 15
 
-const BLOCKED = `the event loop of this process was blocked for more than ${LATE_MS} ms again and again in the last minute, and other processes wait meanwhile: for its keys, and for it to confirm their writes; look for what blocks it, or let a separate thread answer them with createMesh({ thread: true })`
+const BLOCKED = `the event loop of this process was blocked for more than ${LAG_MS} ms again and again in the last minute, and other processes wait meanwhile: for its keys, and for it to confirm their writes; look for what blocks it, or let a separate thread answer them with createMesh({ thread: true })`
 const STARVED =
   'this process gets too little CPU time: it ran late again and again in the last minute, though it computed little, and other processes wait for its keys meanwhile; give its machine or container more CPU time. If there is enough, look for calls that wait, such as execSync'
 
-export class BusyWarning {
+export class LagWarning {
   readonly #log: Logger
   #windowFromMs = 0
   /** The late ticks in this window, and the sums of their delays and of the CPU time. */
@@ -29,13 +28,12 @@ export class BusyWarning {
     this.#log = log
   }
 
-  /** Records a membership tick that ran `lateMs` late. `cpuMs` is the CPU time used since the previous one. */
-  ticked(lateMs: number, cpuMs: number, nowMs: number): void {
+  ticked({ lateMs, cpuMs, atMs: nowMs }: Tick): void {
     if (nowMs - this.#windowFromMs >= WINDOW_MS) {
       this.#windowFromMs = nowMs
       this.#late = { ticks: 0, ms: 0, cpuMs: 0 }
     }
-    if (lateMs < LATE_MS) return
+    if (lateMs < LAG_MS) return
     this.#late.ticks++
     this.#late.ms += lateMs
     this.#late.cpuMs += cpuMs
@@ -53,6 +51,6 @@ export class BusyWarning {
   #warnOnce(message: string): void {
     if (this.#logged.has(message)) return
     this.#logged.add(message)
-    this.#log.warn({ code: 'CACHEMESH_BUSY' }, message)
+    this.#log.warn({ code: 'CACHEMESH_LAGGING' }, message)
   }
 }
