@@ -7,14 +7,16 @@
  *                          └─ no ─▶ it gets one, if its partition was read more often than the key of the lightest one
  *
  * A key can be busy only if its partition is, and few partitions are. Most reads therefore cost one addition, and hash
- * no string, which would cost more than the rest of the primary's work. A counter never overestimates the reads, so
- * there are no false positives.
+ * no string, which would cost more than the rest of the primary's work. A counter never includes the reads of another
+ * key.
  *
  * A key becomes hot at `HOT_PER_SECOND` reads, if that is also `HOT_TIMES` the mean of all keys. To avoid flapping, it
  * stays hot until its rate falls below half of that threshold. These limits are not options, because nobody could
  * choose good values.
  *
- * Reads of near copies count too. Their holders report them once in each window (`near-read-reporter.ts`).
+ * Reads of near copies count too, in the window in which their report arrives (`near-read-reporter.ts`). A holder
+ * reports a key that it reads often in each window, and others every few seconds. So a key that many holders read at a
+ * rate somewhat below the threshold can be hot for a while, if their reports coincide.
  *
  * The number of distinct keys is unknown, so the mean divides by the number of partitions that were read. In a large
  * cache that overestimates the mean, and fewer keys are hot. The divisor is at least `KEYS_MIN`, because otherwise no

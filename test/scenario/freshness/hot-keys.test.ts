@@ -2,9 +2,10 @@
  * A hot key is read far more often than all others. Near copies answer these reads, and their holders report them. So
  * the primary serves hardly any request for the key, and still knows that it is hot.
  */
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import type { Cache } from '../../../lib/api/cache.ts'
 import { COUNTERS_MAX } from '../../../lib/cache/near-cache/hot-key-tracker.ts'
+import type { LocalMember } from '../../../lib/member/local-member.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { mesh, products, times, weighing, withProducts } from '../../support/scenario.ts'
 import { assumeWorkingLoaders } from '../../support/working-loaders.ts'
@@ -109,4 +110,16 @@ describe('the `hot` event, although holders report their reads late and all at o
     await readSteadily(t, 8, { perSecond: 40 })
     expect(rates).toEqual([])
   })
+})
+
+it('the reports of a key that is not hot share the frames of the reads that renew the lease', async () => {
+  const { t } = await startMesh(9635)
+  const post = vi.spyOn((mesh(t, 1) as LocalMember).modules.outbox, 'post')
+  await readSteadily(t, 10, { perSecond: 4 })
+  // The messages of one frame have the same `Departure`.
+  const framesWith = (type: string) =>
+    post.mock.calls.flatMap(([, , message], i) => (message.type === type ? [post.mock.results[i]?.value] : []))
+  const reports = new Set(framesWith('nearReads'))
+  expect(reports.size).toBeGreaterThanOrEqual(4)
+  expect(reports.difference(new Set(framesWith('read'))).size).toBe(0)
 })

@@ -38,6 +38,7 @@ beforeEach(() => {
     cacheEvents: fake({ hasSubscribers: { invalidate: false } as never }),
     topology: fakeTopology({ isCertain: () => true }),
     catalog: fake({ declared }),
+    client: fake({ requesting: new Signal() }),
     links: fake({ listen: () => {}, down: new Signal() }),
     outbox: fake({ post: () => undefined }),
     store: fake({ tombstoneAdded, tombstoneOver }),
