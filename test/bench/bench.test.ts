@@ -44,6 +44,12 @@ describe('the report', () => {
     )
   })
 
+  it('shows the range of a figure that asks for it, unless there is only one round', () => {
+    const single = { contender: 'map', figures: { 'calls/s': [500] } }
+    const table = tableOf({ title: '', compared: 'calls/s', ranged: ['calls/s'], rows: [...rows, single] })
+    expect(table.match(/\S+ \(.*\)/g)).toEqual(['20.0 (10.0–30.0)', '2,000 (1,000–3,000)'])
+  })
+
   it('has every round in its JSON', () => {
     const cases = [{ title: '1 caller', compared: 'calls/s', rows }]
     const report = JSON.parse(jsonOf([{ section: 'get', about: 'a get', cases, notes: [] }], { rounds: 3 }))

@@ -24,8 +24,13 @@ describe('the figures', () => {
   const outcomes = [page(0, 1_500), page(1_000, 1_010), page(2_000, 8_000), page(3_500, undefined), page(9_000, 9_010)]
 
   it('count a request as slow and failed if it was shed, or answered too late', () => {
-    expect(slowRequestFigures(span, outcomes)).toEqual({ requests: 4, slow: 2, 'slow until s': 3 })
+    expect(slowRequestFigures(span, outcomes)).toMatchObject({ requests: 4, slow: 2, 'slow until s': 3 })
     expect(countFailed(outcomes)).toBe(2)
+  })
+
+  it('have the shares of the requests that took over 100 and over 500 ms', () => {
+    const figures = slowRequestFigures(span, [...outcomes, page(4_000, 4_200)])
+    expect(figures).toMatchObject({ '% over 100 ms': 60, '% over 500 ms': 40 })
   })
 
   it('count a response as served when it arrives', () => {
@@ -70,5 +75,7 @@ describe('the command', () => {
     expect(tables).toHaveLength(3)
     for (const rows of tables)
       expect(rows).toMatchObject([{ contender: 'cachemesh', medians: { stale: 0 } }, { contender: 'ioredis' }])
+    const join90 = tables[1]?.[0]?.medians ?? {}
+    expect(join90['measured s']).toBeGreaterThan(join90['keys s'] as number)
   })
 })

@@ -8,7 +8,7 @@
  *     join-120, join-90   an autoscaler adds two pods at a load of 120 or 90 %
  *     deploy              all pods are replaced, one at a time
  *
- *     npm run bench -- busy                                          everything, about twelve minutes
+ *     npm run bench -- busy                                          everything, about 15 minutes
  *     npm run bench -- busy --only overload --pods 8
  *     npm run bench -- busy --only deploy --rounds 3
  *
@@ -37,7 +37,9 @@ const about =
   `${options.pods} pods with a quota of ${options.cpus} CPUs (cgroup v${groups.version}) share ` +
   `${options.keys.toLocaleString('en')} rows of 1.1 KB and ${options.sessions.toLocaleString('en')} sessions. ` +
   `A page renders for ${options.renderMs} ms.\nTimes are in ms, unless a heading says s.` +
-  (options.rounds > 1 ? ` Figures are medians of ${options.rounds} rounds, but stale reads are totals.` : '')
+  (options.rounds > 1
+    ? ` Figures are medians (and ranges) of ${options.rounds} rounds, but stale reads are totals.`
+    : '')
 printLine(`${machine}\n${about}`)
 
 const sections: SectionReport[] = []

@@ -16,6 +16,8 @@ export interface Case {
   readonly baseline?: string
   /** The number of decimals by label. Other figures have three digits. */
   readonly decimals?: Readonly<Record<string, number>>
+  /** The labels whose median is followed by its range, if there are several rounds. */
+  readonly ranged?: readonly string[]
   readonly rows: readonly Row[]
 }
 
@@ -44,15 +46,22 @@ export function machineLine(): string {
 }
 
 export function tableOf(benchCase: Case): string {
-  const { title, decimals, rows } = benchCase
+  const { title, rows } = benchCase
   const labels = [...new Set(rows.flatMap(row => Object.keys(row.figures)))]
   const { heading, reference, ratioFor } = comparisonOf(benchCase)
   const lines = rows.map(row => [
     row.contender,
-    ...labels.map(label => short(median(row.figures[label] ?? []), decimals?.[label])),
+    ...labels.map(label => cellOf(benchCase, label, row.figures[label] ?? [])),
     row === reference || Number.isNaN(ratioFor(row)) ? '' : `${short(ratioFor(row))} ×`
   ])
   return `${title}\n${aligned([['', ...labels, heading], ...lines])}`
+}
+
+function cellOf({ decimals, ranged }: Case, label: string, rounds: readonly number[]): string {
+  const format = (value: number) => short(value, decimals?.[label])
+  const middle = format(median(rounds))
+  if (rounds.length < 2 || !ranged?.includes(label)) return middle
+  return `${middle} (${format(Math.min(...rounds))}–${format(Math.max(...rounds))})`
 }
 
 /** Returns medians, ratios and every round as JSON. */

@@ -13,6 +13,8 @@ import type { StoresPlan } from './stores.ts'
 const ANSWER_MS_MAX = 120_000
 /** V8 sizes its young generation by the memory of the machine. This is its size in a small container. */
 const NODE_FLAGS = ['--max-semi-space-size=16']
+const KEYS_POLL_MS = 500
+const KEYS_WAIT_MS_MAX = 180_000
 const REDIS_CPUS = 0.5
 /** What the program in `kubernetes.md` passes to `mesh.ready`. */
 const JOIN_READY_PODS = 2
@@ -69,6 +71,16 @@ export class Deployment {
   /** Starts pods under their quota. Each gets requests as soon as it is ready. */
   add(count: number): Promise<Pod[]> {
     return this.#startPods(count, this.#options.cpus, JOIN_READY_PODS)
+  }
+
+  /** Waits until each pod has its share of the keys. A pod that joins a busy mesh serves long before that. */
+  async waitForKeys(): Promise<void> {
+    const untilMs = performance.now() + KEYS_WAIT_MS_MAX
+    while (performance.now() < untilMs) {
+      const count = await ask(this.serving[0] as Pod, { do: 'countDataMembers' })
+      if (count === undefined || count === this.serving.length) return
+      await sleep(KEYS_POLL_MS)
+    }
   }
 
   /** A rolling deploy with `maxSurge: 1` and `maxUnavailable: 0`. The next pod starts while the last one terminates. */
@@ -134,6 +146,7 @@ export class Deployment {
   }
 }
 
-function ask({ program }: Pod, order: Order): Promise<unknown> {
-  return program.ask(order, ANSWER_MS_MAX)
+async function ask({ program }: Pod, order: Order): Promise<unknown> {
+  const { result } = await program.ask<{ result: unknown }>(order, ANSWER_MS_MAX)
+  return result
 }

@@ -7,10 +7,23 @@ import type { Outcome } from './traffic.ts'
 /** A user gives up after this time. A request that fails in another way also counts with it. */
 const TIMEOUT_MS = 5_000
 const SLOW_REQUEST_MS = 500
-const SLOW_WRITE_MS = 100
+/** A user notices this time. */
+const NOTICED_MS = 100
 /** A second is slow if more than this share of its requests are. */
 const SLOW_SECOND_SHARE = 0.2
 const DECIMALS = { requests: 0, writes: 0, slow: 0, failed: 0, stale: 0, reloads: 0, 'slow until s': 0 }
+/** The figures that the documentation quotes. */
+const RANGED = [
+  'page p99',
+  'write p50',
+  'slow pod served/s',
+  'deploy s',
+  'ready s',
+  'keys s',
+  'slow',
+  `% over ${NOTICED_MS} ms`,
+  `% over ${SLOW_REQUEST_MS} ms`
+]
 
 export type Figures = Readonly<Record<string, number>>
 
@@ -45,14 +58,19 @@ export function latencyFigures(outcomes: readonly Outcome[]): Figures {
 }
 
 export function slowWriteFigures(outcomes: readonly Outcome[]): Figures {
-  const writesMs = latenciesMs(outcomes, 'write')
-  const slow = writesMs.filter(ms => ms > SLOW_WRITE_MS)
-  return { writes: writesMs.length, [`% over ${SLOW_WRITE_MS} ms`]: (100 * slow.length) / writesMs.length }
+  const writes = outcomes.filter(({ kind }) => kind === 'write')
+  return { writes: writes.length, ...shareOver(NOTICED_MS, writes) }
 }
 
 export function slowRequestFigures(span: Span, outcomes: readonly Outcome[]): Figures {
   const begun = begunIn(span, outcomes)
-  return { requests: begun.length, slow: begun.filter(isSlow).length, 'slow until s': lastSlowSecond(span, begun) }
+  return {
+    requests: begun.length,
+    ...shareOver(NOTICED_MS, begun),
+    ...shareOver(SLOW_REQUEST_MS, begun),
+    slow: begun.filter(isSlow).length,
+    'slow until s': lastSlowSecond(span, begun)
+  }
 }
 
 export function countFailed(outcomes: readonly Outcome[]): number {
@@ -71,7 +89,7 @@ export function casesOf(roundsByContender: ReadonlyMap<string, readonly (readonl
       const results = rounds.flat().filter(result => result.title === title)
       return { contender, figures: byLabel(results.map(({ figures }) => figures)) }
     })
-    return { title, compared: 'page p99', baseline: 'ioredis', decimals: DECIMALS, rows }
+    return { title, compared: 'page p99', baseline: 'ioredis', decimals: DECIMALS, ranged: RANGED, rows }
   })
 }
 
@@ -80,6 +98,11 @@ function byLabel(rounds: readonly Figures[]): Row['figures'] {
   const labels = Object.keys(rounds[0] ?? {})
   const columns = Object.fromEntries(labels.map(label => [label, rounds.map(round => round[label] as number)]))
   return { ...columns, stale: [sumOf(rounds, round => round.stale as number)] }
+}
+
+function shareOver(limitMs: number, outcomes: readonly Outcome[]): Figures {
+  const over = outcomes.filter(outcome => latencyMs(outcome) > limitMs)
+  return { [`% over ${limitMs} ms`]: (100 * over.length) / outcomes.length }
 }
 
 /** Counted from 1, so it is 0 if no second was slow. */

@@ -30,7 +30,7 @@ const USAGE = `Usage: npm run bench -- busy [options]
   --only PART[,PART]        ${PARTS.join(', ')} (all)
   --contenders NAME[,NAME]  ${CONTENDERS.join(', ')} (cachemesh,ioredis)
                             cachemesh-thread has thread: true
-  --rounds N                repeat each part with new pods, and print the medians (1)
+  --rounds N                repeat each part with new pods, and print medians and ranges (1)
   --pods N                  HTTP servers (4)
   --limit CPUS              the quota of each pod (0.25)
   --keys N                  rows in the database (20000)

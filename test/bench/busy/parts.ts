@@ -16,8 +16,10 @@ import type { Measured, Rig } from './rig.ts'
 const STEADY = { loads: [0.3, 0.6, 0.85], leadInMs: 2_000, measureMs: 15_000 }
 const OVERLOAD = { load: 0.5, slowPodLoad: 1.5, leadInMs: 10_000, measureMs: 20_000 }
 const CALIBRATION = { load: 0.65, leadInMs: 2_000, measureMs: 6_000 }
-const JOIN = { pods: 2, leadInMs: 5_000, measureMs: 40_000 }
-const DEPLOY = { load: 0.6, leadInMs: 5_000, preStopMs: 5_000, afterMs: 15_000 }
+const JOIN = { pods: 2, leadInMs: 5_000, measureMsMin: 40_000 }
+const DEPLOY = { load: 0.6, leadInMs: 5_000, preStopMs: 5_000 }
+/** When the last keys have moved, the pods still refill and revalidate their near copies. */
+const AFTER_MOVE_MS = 15_000
 
 export const PARTS: Record<PartName, (rig: Rig) => Promise<Result[]>> = {
   steady,
@@ -83,12 +85,18 @@ async function join(rig: Rig, load: number): Promise<Result[]> {
   // A short calibration on a busy machine may see no response at all.
   if (capacityPerS > 0) stream.perS = load * capacityPerS
   await rig.wait(JOIN.leadInMs)
-  const measured = await rig.measure(() => Promise.all([deployment.add(JOIN.pods), rig.wait(JOIN.measureMs)]))
+  const shortest = rig.wait(JOIN.measureMsMin)
+  const untilKeys = await rig.measure(async () => {
+    await deployment.add(JOIN.pods)
+    await deployment.waitForKeys()
+  })
+  const after = await rig.measure(() => Promise.all([shortest, rig.wait(AFTER_MOVE_MS)]))
   await traffic.stop()
 
   const figures = {
     'offered/s': stream.perS,
-    ...transitionFigures(rig, measured, deployment.serving.slice(-JOIN.pods))
+    'keys s': secondsOf(untilKeys),
+    ...transitionFigures(rig, combined(untilKeys, after), deployment.serving.slice(-JOIN.pods))
   }
   return [{ title: `${JOIN.pods} pods join at a load of ${percent(load)}`, figures }]
 }
@@ -98,13 +106,12 @@ async function deploy(rig: Rig): Promise<Result[]> {
   traffic.toAll(rig.nominalPerS(DEPLOY.load))
   await rig.wait(DEPLOY.leadInMs)
   const rollout = await rig.measure(() => deployment.replaceAll(DEPLOY.preStopMs * options.timeScale))
-  const after = await rig.measure(() => rig.wait(DEPLOY.afterMs))
+  const after = await rig.measure(() => rig.wait(AFTER_MOVE_MS))
   await traffic.stop()
 
-  const both = { fromMs: rollout.fromMs, toMs: after.toMs, reloads: rollout.reloads + after.reloads }
   const figures = {
-    'deploy s': (rollout.toMs - rollout.fromMs) / 1_000,
-    ...transitionFigures(rig, both, deployment.serving)
+    'deploy s': secondsOf(rollout),
+    ...transitionFigures(rig, combined(rollout, after), deployment.serving)
   }
   return [{ title: `a rolling deploy at a load of ${percent(DEPLOY.load)}`, figures }]
 }
@@ -113,10 +120,19 @@ function transitionFigures(rig: Rig, measured: Measured, newPods: readonly Pod[]
   const { outcomes } = rig.traffic
   return {
     'ready s': Math.max(...newPods.map(pod => pod.readyAfterMs)) / 1_000,
+    'measured s': secondsOf(measured),
     ...latencyFigures(begunIn(measured, outcomes)),
     ...slowRequestFigures(measured, outcomes),
     ...rig.faultFigures(measured)
   }
+}
+
+function combined(first: Measured, second: Measured): Measured {
+  return { fromMs: first.fromMs, toMs: second.toMs, reloads: first.reloads + second.reloads }
+}
+
+function secondsOf({ fromMs, toMs }: Measured): number {
+  return (toMs - fromMs) / 1_000
 }
 
 function percent(share: number): string {

@@ -23,7 +23,8 @@ export interface ServerPlan {
   readonly renderMs: number
 }
 
-export type Order = { readonly do: 'fill' | 'readAll' | 'stop' } | { readonly do: 'render'; readonly ms: number }
+export type Order =
+  { readonly do: 'fill' | 'readAll' | 'countDataMembers' | 'stop' } | { readonly do: 'render'; readonly ms: number }
 
 const SERIAL_READS = 3
 const BATCH_KEYS = 250
@@ -36,7 +37,7 @@ process.on('disconnect', () => process.exit())
 const plan = JSON.parse(process.argv[2] as string) as ServerPlan
 let { renderMs } = plan
 const database = new DatabaseClient(plan.databasePort)
-const { products, sessions, leave } = await openStores(plan.stores, load)
+const { products, sessions, countDataMembers, leave } = await openStores(plan.stores, load)
 
 const server = createServer({ keepAliveTimeout: 0 }, (request, response) => {
   respond(new URL(request.url as string, 'http://shop')).then(
@@ -46,8 +47,7 @@ const server = createServer({ keepAliveTimeout: 0 }, (request, response) => {
 })
 await once(server.listen(0, '127.0.0.1'), 'listening')
 process.on('message', async (order: Order) => {
-  await perform(order)
-  process.send?.({ done: true })
+  process.send?.({ result: await perform(order) })
 })
 process.send?.((server.address() as AddressInfo).port)
 
@@ -107,12 +107,15 @@ async function perform(order: Order): Promise<unknown> {
       return fill()
     case 'readAll':
       return inBatches(plan.keys, ids => products.getMany(ids))
+    case 'countDataMembers':
+      return countDataMembers()
     case 'render':
       renderMs = order.ms
       return undefined
     case 'stop':
       server.close()
-      return leave()
+      await leave()
+      return undefined
   }
 }
 

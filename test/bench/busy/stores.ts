@@ -28,6 +28,8 @@ interface Sessions {
 interface Stores {
   readonly products: AppCache
   readonly sessions: Sessions
+  /** The number of members that have keys, as this pod sees it. Undefined with Redis, where no pod has any. */
+  countDataMembers(): number | undefined
   /** What the pod does before it exits. */
   leave(): Promise<unknown>
 }
@@ -47,6 +49,7 @@ async function joinMesh(plan: MeshPlan, load: Load): Promise<Stores> {
   const stores = {
     products: meshCache(mesh, load),
     sessions: meshSessions(mesh),
+    countDataMembers: () => mesh.members.filter(({ weight }) => weight > 0).length,
     leave: () => mesh.leave({ timeout: '15s' })
   }
   await mesh.ready({ members: readyMembers, warm: 0.9, timeout: '40s' }).catch(error => console.warn(error.message))
@@ -83,5 +86,5 @@ async function connectToRedis(port: number, load: Load): Promise<Stores> {
     set: (user, session) => client.setex(user, SESSION_TTL_S, JSON.stringify(session)),
     touch: user => client.expire(user, SESSION_TTL_S)
   }
-  return { products, sessions, leave: () => client.quit() }
+  return { products, sessions, countDataMembers: () => undefined, leave: () => client.quit() }
 }
