@@ -166,6 +166,35 @@ describe('the keys of a straggler', () => {
     expect(loads).toEqual([key, key])
   })
 
+  it('are loaded one load at a time if the origin is slow, and no read gets a row from before it began', async () => {
+    const { t } = await meshWithLoader(4, 1454)
+    const key = keyHeldBy(t, 0, 1)
+    const loads = { running: 0, runningMax: 0, completed: 0 }
+    const load = async (): Promise<number> => {
+      const readAtMs = t.now
+      loads.runningMax = Math.max(loads.runningMax, ++loads.running)
+      await t.sleep(400)
+      loads.running--
+      loads.completed++
+      return readAtMs
+    }
+    const ageOfRowMs = async (): Promise<number> => {
+      const beganMs = t.now
+      return beganMs - ((await products(t, 2).getOrSet(key, load)) as number)
+    }
+    await overload(t, 0)
+    // The straggler is in a long turn, so only local loads answer.
+    t.pause(0)
+    const reads: Promise<number>[] = []
+    while (reads.length < 30) {
+      reads.push(ageOfRowMs())
+      await t.run('20ms')
+    }
+    const agesMs = await t.until(Promise.all(reads))
+    expect(Math.max(...agesMs)).toBeLessThanOrEqual(0)
+    expect(loads).toEqual({ running: 0, runningMax: 1, completed: 3 })
+  })
+
   it.each([
     ['the cache has no backups', { backups: 0 }, [0]],
     ['writes do not wait for the backups', { backupAcks: 0 }, [0]],
