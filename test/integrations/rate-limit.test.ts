@@ -7,9 +7,13 @@ import { type Options, rateLimit, type Store } from 'express-rate-limit'
 import fastify from 'fastify'
 import * as flexible from 'rate-limiter-flexible'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
+import { encodeKey } from '../../lib/base/codec/keys.ts'
+import { counterNamespaceOf } from '../../lib/cluster/topology/cache-definition.ts'
 import { createMesh, type Mesh } from '../../lib/index.ts'
+import { Hits, msLeft } from '../../lib/integrations/rate-limit/hits.ts'
 import { expressStore, fastifyStore, flexibleLimiter, nestStorage } from '../../lib/integrations/rate-limit.ts'
 import { cluster } from '../../lib/testing.ts'
+import { times } from '../support/scenario.ts'
 
 const MINUTE_MS = 60_000
 
@@ -178,6 +182,75 @@ describe('the local counts of a store', () => {
     store.init({ windowMs: -1 })
     await expect(store.increment('ann')).rejects.toMatchObject({ code: 'ERR_MESH_OPTION' })
     expect(() => expressStore(mesh, 'api', { localFallback: 'no' as never })).toThrow('Expected localFallback')
+  })
+})
+
+describe('a count whose primary answers only now and then', () => {
+  /** Member 0 is the primary of the client's count. `Date.now` follows the virtual time. */
+  async function withSlowPrimary() {
+    const t = await formed(4105)
+    const { meshClock, topology } = t.partsOf(1)
+    const now = vi.spyOn(Date, 'now').mockImplementation(() => Math.round(meshClock.wallOf(meshClock.now())))
+    onTestFinished(() => now.mockRestore())
+    const [primary, here, elsewhere] = t.meshes as [Mesh, Mesh, Mesh]
+    const hits = new Hits(here, 'api')
+    const partitionOf = (client: string): number =>
+      topology.partitionOf(counterNamespaceOf('rate-limits'), encodeKey(['api', client], 'rate-limits'))
+    const client = times(100, String).find(client => topology.primaryOf(partitionOf(client)) === primary.id) as string
+    const hit = () => t.until(hits.add(client, 1, MINUTE_MS))
+
+    /** The calls time out, and the primary discards them when it resumes. */
+    async function duringStall(calls: () => Promise<unknown>): Promise<void> {
+      t.pause(0)
+      await t.until(calls())
+      await t.run('1s')
+      t.resume(0)
+      await t.run('1s')
+    }
+    const loseHits = (count: number) => duringStall(() => hits.add(client, count, MINUTE_MS))
+    return { t, client, hits, otherHits: new Hits(elsewhere, 'api'), hit, duringStall, loseHits }
+  }
+
+  it('keeps the hits that only this process has counted', async () => {
+    const { t, client, hits, otherHits, hit, loseHits } = await withSlowPrimary()
+    await hit()
+    await loseHits(10)
+    expect(await t.until(hits.get(client))).toMatchObject({ value: 11 })
+    expect([await hit(), await hit()]).toMatchObject([{ value: 12 }, { value: 13 }])
+    expect(await t.until(otherHits.get(client))).toMatchObject({ value: 3 })
+  })
+
+  it('keeps them only for their own window, although that of the mesh began later', async () => {
+    const { t, hit, loseHits } = await withSlowPrimary()
+    await loseHits(10)
+    await t.run('50s')
+    expect(await hit()).toMatchObject({ value: 11 })
+    await t.run('10s')
+    expect(await hit()).toMatchObject({ value: 2 })
+  })
+
+  it('keeps a block that only this process has recorded', async () => {
+    const { t, client, hits, hit, duringStall } = await withSlowPrimary()
+    await hit()
+    await duringStall(() => hits.set(client, 100, 10 * MINUTE_MS))
+    expect(await hit()).toMatchObject({ value: 101 })
+    await t.run('50s')
+    expect(msLeft(await hit())).toBeGreaterThan(MINUTE_MS)
+  })
+
+  it('follows the mesh when its count is higher', async () => {
+    const { t, client, otherHits, hit, loseHits } = await withSlowPrimary()
+    await loseHits(10)
+    await t.until(otherHits.add(client, 20, MINUTE_MS))
+    expect(await hit()).toMatchObject({ value: 21 })
+  })
+
+  it('follows the mesh after a reset in another process', async () => {
+    const { t, client, otherHits, hit, loseHits } = await withSlowPrimary()
+    await hit()
+    await loseHits(10)
+    await t.until(otherHits.reset(client))
+    expect(await hit()).toMatchObject({ value: 1 })
   })
 })
 

@@ -58,9 +58,11 @@ export class Hits {
     // Applications disable a limiter with a window of 0.
     if (windowMs === 0) return { value: by, expiresAt: Date.now() }
     const key = this.#keyOf(client)
-    return this.#change(
-      key,
-      options => this.#counter.add(key, by, { ...options, ttl: ttlOf(windowMs) }),
+    return this.#call(
+      async options => {
+        const count = await this.#counter.add(key, by, { ...options, ttl: ttlOf(windowMs) })
+        return this.#local?.recordAdd(key, by, count) ?? count
+      },
       local => local.add(key, by, windowMs)
     )
   }
@@ -69,9 +71,11 @@ export class Hits {
   set(client: string, hits: number, windowMs: number): Promise<Count> {
     const key = this.#keyOf(client)
     const count = (): Count => ({ value: hits, expiresAt: Date.now() + windowMs })
-    return this.#change(
-      key,
-      options => this.#counter.set(key, hits, { ...options, ttl: ttlOf(windowMs) }).then(count),
+    return this.#call(
+      async options => {
+        await this.#counter.set(key, hits, { ...options, ttl: ttlOf(windowMs) })
+        return this.#local?.recordSet(key, count()) ?? count()
+      },
       local => local.set(key, count())
     )
   }
@@ -92,17 +96,22 @@ export class Hits {
   get(client: string): Promise<Count | undefined> {
     const key = this.#keyOf(client)
     return this.#call(
-      options => this.#counter.getEntry(key, options),
+      async options => {
+        const count = await this.#counter.getEntry(key, options)
+        return this.#local?.countAbove(key, count?.value ?? 0) ?? count
+      },
       local => local.get(key)
     )
   }
 
   async reset(client: string): Promise<void> {
     const key = this.#keyOf(client)
-    await this.#change(
-      key,
-      options => this.#counter.reset(key, options).then(() => undefined),
-      local => local.set(key, undefined)
+    await this.#call(
+      async options => {
+        await this.#counter.reset(key, options)
+        this.#local?.delete(key)
+      },
+      local => local.delete(key)
     )
   }
 
@@ -110,15 +119,6 @@ export class Hits {
   resetAll(): Promise<void> {
     this.#local?.clear(this.#limiter)
     return this.#counter.clear({ prefix: [this.#limiter] })
-  }
-
-  /** Changes the count of a key. The answer of the mesh is remembered, in case the next call fails. */
-  #change<C extends Count | undefined>(key: CountKey, inMesh: MeshCall<C>, inProcess: LocalCall<C>): Promise<C> {
-    return this.#call(async options => {
-      const count = await inMesh(options)
-      this.#local?.set(key, count)
-      return count
-    }, inProcess)
   }
 
   async #call<C>(inMesh: MeshCall<C>, inProcess: LocalCall<C>): Promise<C> {
