@@ -3,7 +3,7 @@ import { expect, it } from 'vitest'
 import type { Mesh } from '../../../lib/index.ts'
 import { type Process, World } from '../../../lib/sim/world.ts'
 import { plant } from '../../support/plant.ts'
-import { formed, keyOf, mesh, products, times, watch, withProducts } from '../../support/scenario.ts'
+import { formed, keyOf, keysOf, mesh, products, times, watch, withProducts } from '../../support/scenario.ts'
 
 /** Code takes no time in the simulator. Here `work` moves the clocks forward, and the next turn comes 1 ms later. */
 function plantWorkTime() {
@@ -144,7 +144,10 @@ it('does not delay reads in short turns, and starts the timer for only one in ei
 /** Two members, of which the first has lagged twice. It has a near copy of `key`. */
 async function laggingMember(size = 2) {
   const time = plantWorkTime()
-  const t = await withProducts(size, 3)
+  const t = await formed(size, {
+    seed: 3,
+    start: (member, index) => member.cache('products', { ttl: '1h', load: () => `loaded by ${index}` })
+  })
   const key = keyOf(t, size - 1)
   await t.until(products(t, size - 1).set(key, 'row'))
   await t.until(products(t, 0).get(key))
@@ -170,6 +173,27 @@ it('a lagging member renders the pages of many connections over many turns, and 
   expect(pages.state).toBe('fulfilled')
   // A turn has 5 ms, and its last step may deliver two results.
   expect(Math.max(...pagesByTime.values())).toBeLessThanOrEqual(4)
+})
+
+it('a primary with a backlog loads only for its own callers, until the backlog has drained', async () => {
+  const { t, time, key } = await laggingMember()
+  const [first, remote, own, later] = keysOf(t, 0, 4) as [string, string, string, string]
+  // Its loader has worked now, so it would run for other members.
+  await t.until(products(t, 0).get(first))
+  // End the turn of that read, or the pages would count as further calls of its caller, and skip the queue.
+  await t.run('1ms')
+  const renderPage = async () => {
+    await products(t, 0).get(key)
+    time.work(2)
+  }
+  const pages = watch(t, Promise.all(times(64, renderPage)))
+  await t.run('2ms')
+  const ownRead = products(t, 0).get(own)
+  expect(await t.until(products(t, 1).get(remote))).toBe('loaded by 1')
+  expect(pages.state).toBe('pending')
+  expect(await t.until(ownRead)).toBe('loaded by 0')
+  await t.run('10ms')
+  expect(await t.until(products(t, 1).get(later))).toBe('loaded by 0')
 })
 
 it('a lagging member delivers errors too, and stops queueing when the lag has ended', async () => {
