@@ -2,6 +2,7 @@
 import { describe, expect, it } from 'vitest'
 import { MembershipProtocol } from '../../../lib/cluster/membership/protocol.ts'
 import { type Cluster, cluster, type MemberOptions } from '../../../lib/testing.ts'
+import { spyOnMessages } from '../../support/messages.ts'
 import { plant } from '../../support/plant.ts'
 import { mesh, products, times, watch } from '../../support/scenario.ts'
 
@@ -55,7 +56,7 @@ function hasKeys(t: Cluster, index: number): boolean {
 
 async function msUntilKeys(t: Cluster, index = NEWCOMER): Promise<number> {
   const beganMs = t.now
-  while (!hasKeys(t, index) && t.now < beganMs + 120_000) await t.run(50)
+  while (!hasKeys(t, index) && t.now < beganMs + 120_000) await t.run(5)
   return t.now - beganMs
 }
 
@@ -99,6 +100,12 @@ describe('a newcomer serves first', () => {
     await join(t, SECOND_NEWCOMER)
     for (const index of old) t.useCpu(index, 1)
     await t.run('10s')
+    expect(await join(t)).toBe(false)
+  })
+
+  it('not if it replaces a member that is leaving', async () => {
+    const { t } = await busyMesh({ seed: 1486, value: LARGE, options: { transferRate: '2mb' } })
+    watch(t, mesh(t, FIRST_OLD).leave())
     expect(await join(t)).toBe(false)
   })
 
@@ -172,11 +179,26 @@ describe('a newcomer that serves first', { tags: ['long'] }, () => {
     expect(KEYS.filter(key => cache.peek(key) !== undefined)).toHaveLength(KEYS.length)
   })
 
-  it('does not delay a member that leaves', async () => {
+  it('gets clears from its primaries too after the takeover, because a caller may not know of its weight', async () => {
+    const { t } = await busyMesh({ seed: 1487 })
+    await join(t)
+    await t.until(products(t, NEWCOMER).getMany(KEYS))
+    await msUntilKeys(t)
+    await t.run('1s')
+    const sent = spyOnMessages(t, FIRST_OLD)
+    await t.until(products(t, FIRST_OLD + 1).clear())
+    const changes = sent.flatMap(({ peer, message }) =>
+      peer === mesh(t, NEWCOMER).id && message.type === 'invalidate' ? [message.change.type] : []
+    )
+    expect(changes).toContain('clear')
+  })
+
+  it('takes its keys while a member leaves, and does not delay that', async () => {
     const { t } = await busyMesh({ seed: 1495, value: LARGE })
     await join(t)
     const left = watch(t, mesh(t, FIRST_OLD).leave())
     expect(await msUntilKeys(t)).toBeLessThan(2_000)
+    expect(left.state).toBe('pending')
     expect((await t.until(left.promise, '1s')).remaining.records).toBe(0)
   })
 
