@@ -60,7 +60,7 @@ export interface Lifecycle {
   /** Runs after the member has stopped confirming writes, and before it hands over its records. */
   resigned?(): Promise<void>
   /** The feature has work left. A member that leaves waits for it until its deadline, and a script does not exit. */
-  isBusy?(): boolean
+  hasPendingWork?(): boolean
   /** Runs before the member closes its links. */
   stop?(): void
 }

@@ -66,7 +66,12 @@ function isAwaited(world: World, members: readonly LocalMember[]): boolean {
     world.hasTimerOf(WAIT_MS) ||
     members.some(({ modules: { client, singleFlight, gates, lifecycles, topology, replicator } }) => {
       const work = singleFlight.size + gates.queued + gates.breakersOpen + replicator.syncing
-      return work > 0 || lifecycles.some(lifecycle => lifecycle.isBusy?.()) || !topology.isCertain() || client.watch()()
+      return (
+        work > 0 ||
+        lifecycles.some(lifecycle => lifecycle.hasPendingWork?.()) ||
+        !topology.isCertain() ||
+        client.watch()()
+      )
     })
   )
 }

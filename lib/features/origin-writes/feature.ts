@@ -39,7 +39,7 @@ export function originWrites(modules: Modules): Feature {
   /** The open tokens, if no data member will remain to take them back. The files would keep their keys' old values. */
   const stranded = (): OpenWrite[] =>
     topology.members().every(({ nextWeight }) => nextWeight === 0) ? [...tokens.writes(), ...moved.tokens()] : []
-  const isBusy = (): boolean => behind.size > 0 || !tokens.isEmpty || writes.running > 0
+  const hasPendingWork = (): boolean => behind.size > 0 || !tokens.isEmpty || writes.running > 0
   links.listen(['originWriteAwaited'], (_, notice) => behind.awaitedElsewhere(notice))
   return {
     calls: { writeWithOrigin: (...call) => writes.run(...call) },
@@ -54,7 +54,7 @@ export function originWrites(modules: Modules): Feature {
         behind.tableChanged()
         tokens.tableChanged()
       },
-      needsTime: isBusy,
+      needsTime: hasPendingWork,
       leaving: deadlineMs => behind.beginLeaving(deadlineMs),
       // Refuse new write-throughs, or a steady stream of them would always keep a token open.
       callsEnded: () => {
@@ -67,7 +67,7 @@ export function originWrites(modules: Modules): Feature {
       resigned: async () => {
         writes.isClosing = true
       },
-      isBusy,
+      hasPendingWork,
       stop: () => {
         behind.stop()
         tokens.stop()

@@ -14,7 +14,7 @@ export function persistOn(disk: Disk): MakeFeature {
         allowsWeight: () => !persistence.isReturning,
         gauges: () => ({ diskBytes: writer.bytes, diskLagMs: writer.lagMs }),
         resigned: () => writer.close(),
-        isBusy: () => writer.isBusy,
+        hasPendingWork: () => writer.hasPendingWork,
         stop: () => writer.stop()
       }
     }

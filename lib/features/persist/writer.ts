@@ -106,7 +106,7 @@ export class DiskWriter {
   }
 
   /** The files are not up to date, and a write is due. */
-  get isBusy(): boolean {
+  get hasPendingWork(): boolean {
     return this.#isWriting && (this.#isClosing || (this.#state !== 'broken' && this.#deps.follower.hasChanges))
   }
 

@@ -28,7 +28,7 @@ export function topics(modules: Modules): Feature {
         const untilMs = clock.monotonic() + LAST_MS_MAX
         mayEnd = () => hasSent() || clock.monotonic() >= untilMs
       },
-      isBusy: () => !mayEnd(),
+      hasPendingWork: () => !mayEnd(),
       stop: () => topics.stop()
     }
   }

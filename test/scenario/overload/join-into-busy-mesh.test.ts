@@ -117,7 +117,7 @@ describe('a newcomer serves first', () => {
     await expect(t.until(mesh(t, NEWCOMER).ready({ members: 2, timeout: '1s' }))).rejects.toThrow('do not agree yet')
   })
 
-  it('with `persist`, if it has no files yet', async () => {
+  it('with `persist`', async () => {
     const { t } = await busyMesh({ seed: 1485, options: { persist: '/data' } })
     expect(await join(t)).toBe(true)
     expect(await msUntilKeys(t)).toBeLessThan(25_000)
@@ -127,14 +127,14 @@ describe('a newcomer serves first', () => {
 
 describe('a newcomer that serves first', { tags: ['long'] }, () => {
   it.each([0, 1])('with weight %i has the most popular values when it is ready, and the rest later', async weight => {
-    const { t } = await busyMesh({ seed: 1490, old: [{ weight: 0 }, {}, {}], newcomer: { weight } })
+    const { t } = await busyMesh({ seed: 1490, old: [{ weight: 0 }, { weight: 0 }, {}, {}], newcomer: { weight } })
     const keys = times(3_000, i => `popular ${i}`)
     await t.until(products(t, FIRST_OLD).setMany(keys.map(key => [key, 1])))
-    for (const _ of times(2, i => i)) await t.until(products(t, FIRST_OLD).getMany(keys))
-    await t.run('11s')
+    for (const reader of [FIRST_OLD, FIRST_OLD + 1]) await t.until(products(t, reader).getMany(keys))
     const refills = (): number => mesh(t, NEWCOMER).stats().nearRefillsTotal
-    await join(t)
-    expect(refills()).toBeGreaterThan(1_800)
+    t.restart(NEWCOMER)
+    await t.until(mesh(t, NEWCOMER).ready({ warm: 1 }))
+    expect(refills()).toBeGreaterThan(2_040)
     await t.run('15s')
     expect(refills()).toBeLessThanOrEqual(2_048)
     await t.run('30s')
