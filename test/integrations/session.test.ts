@@ -228,6 +228,18 @@ describe('sessionStore', () => {
     expect(await call(t, done => second.get('a', done))).toBeUndefined()
   })
 
+  it('keeps a concurrent change if a request of express-session has changed only the maxAge', async () => {
+    const { t, stores } = await startStores(44)
+    const [first, second] = stores as Two
+    const read = () => call<Session>(t, done => (first as unknown as session.Store).load('a', done as never))
+    await call(t, done => first.set('a', { user: 'Ann', cookie: {} }, done))
+    const slow = await read()
+    await call(t, done => second.set('a', { user: 'Bob', cookie: {} }, done))
+    slow.cookie.maxAge = 3_600_000
+    await call(t, done => first.touch('a', slow, done))
+    expect(await read()).toMatchObject({ user: 'Bob', cookie: { originalMaxAge: expect.any(Number) } })
+  })
+
   it('refuses a session of express-session that has grown over 1 MB', async () => {
     const t = cluster(1, { seed: 42, options: { memory: '100mb' } })
     await t.run('3s')
@@ -454,4 +466,26 @@ it('@fastify/session logs a user in and out with the store', async () => {
   expect(await get('/')).toBe('Ann')
   await get('/logout')
   expect(await get('/')).toBe('nobody')
+})
+
+it.each([
+  { what: 'only reads', query: '', maxAge: 3_600_000 },
+  { what: 'sets a maxAge', query: '?maxAge=7200000', maxAge: 7_200_000 }
+])('a slow request of @fastify/session that $what keeps a concurrent change', async ({ query, maxAge }) => {
+  await using mesh = await createMesh({ name: 'fastify-concurrent', listen: false })
+  const app = fastify()
+  const store = sessionStore(mesh, EventEmitter)
+  await app.register(fastifyCookie)
+  await app.register(fastifySession, { store, secret: 'tea'.repeat(11), cookie: { secure: false, maxAge: 3_600_000 } })
+  app.get('/', async ({ session }) => ({ user: session.get('user'), maxAge: session.cookie.originalMaxAge }))
+  app.get('/login', async ({ session }) => session.set('user', 'Ann'))
+  app.get<{ Querystring: { maxAge?: string } }>('/slow', async ({ session, query }) => {
+    await app.inject({ url: '/login', cookies })
+    if (query.maxAge !== undefined) session.options({ maxAge: Number(query.maxAge) })
+    return 'done'
+  })
+
+  const cookies = { sessionId: (await app.inject('/')).cookies[0]?.value as string }
+  await app.inject({ url: `/slow${query}`, cookies })
+  expect((await app.inject({ url: '/', cookies })).json()).toEqual({ user: 'Ann', maxAge })
 })
