@@ -3,7 +3,6 @@
  * members may be cut off from it.
  */
 
-import { getOrMake } from '../base/get-or-make.ts'
 import type { Random } from '../base/ports/runtime.ts'
 import type { Witness, WitnessConnection, WitnessRow } from '../base/ports/witness.ts'
 import type { CutKind } from './network.ts'
@@ -25,7 +24,7 @@ export class SimWitness {
 
   /** The rows of one mesh, by id. */
   rowsOf({ mesh, region }: Parameters<Witness['connect']>[0]): Map<string, WitnessRow> {
-    return getOrMake(this.#tables, JSON.stringify([mesh, region]), () => new Map())
+    return this.#tables.getOrInsertComputed(JSON.stringify([mesh, region]), () => new Map())
   }
 
   usedBy(process: Process): Witness {

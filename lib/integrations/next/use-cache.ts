@@ -88,7 +88,6 @@ async function usable(joined: Joined, key: string, softTags: string[]): Promise<
   if (state === 'expired') return undefined
   // Next uses an entry with a negative `revalidate` once more, and makes a new one in the background.
   const revalidate = state === 'stale' ? -1 : entry.revalidate
-  // Node 24 never frees the stream of a Blob.
   return { ...entry, revalidate, value: new Response(bytes).body as ReadableStream<Uint8Array> }
 }
 

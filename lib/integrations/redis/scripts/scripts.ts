@@ -1,5 +1,5 @@
 /** The scripts that the clients of a server have sent. */
-import { createHash } from 'node:crypto'
+import { hash } from 'node:crypto'
 import { Refusal, type Reply, Unsupported } from '../replies.ts'
 import { type KnownScript, knownScript } from './known.ts'
 import { type CallCommand, ScriptThread } from './script-thread.ts'
@@ -29,15 +29,15 @@ export class Scripts {
   async add(source: Buffer): Promise<Script> {
     if (source.length > SCRIPT_BYTES_MAX)
       throw new Unsupported(`ERR ${TOO_LONG}, and this one has ${source.length}`, TOO_LONG)
-    const hash = createHash('sha1').update(source).digest('hex')
-    const found = this.#scripts.get(hash)
+    const sha1 = hash('sha1', source)
+    const found = this.#scripts.get(sha1)
     if (found !== undefined) return found
-    const script = { hash, source: Buffer.from(source), known: knownScript(source) }
+    const script = { hash: sha1, source: Buffer.from(source), known: knownScript(source) }
     if (script.known === undefined) {
       const mistake = await this.#thread.run({ source, given: undefined }, noCommands)
       if (mistake instanceof Refusal) throw mistake
     }
-    this.#scripts.set(hash, script)
+    this.#scripts.set(sha1, script)
     const [oldest] = this.#scripts.keys()
     if (this.#scripts.size > SCRIPTS_MAX) this.#scripts.delete(oldest as string)
     return script
