@@ -450,42 +450,63 @@ describe.each([
   })
 })
 
-it('@fastify/session logs a user in and out with the store', async () => {
-  await using mesh = await createMesh({ name: 'fastify-session', listen: false })
-  const app = fastify()
-  const store = sessionStore(mesh, EventEmitter)
-  await app.register(fastifyCookie)
-  await app.register(fastifySession, { store, secret: 'tea'.repeat(11), cookie: { secure: false } })
-  app.get('/', async ({ session }) => session.get('user') ?? 'nobody')
-  app.get('/login', async ({ session }) => session.set('user', 'Ann'))
-  app.get('/logout', ({ session }) => session.destroy())
+describe('@fastify/session', () => {
+  type Cookies = Record<string, string>
 
-  const cookies = { sessionId: (await app.inject('/')).cookies[0]?.value as string }
-  const get = async (url: string): Promise<string> => (await app.inject({ url, cookies })).body
-  await get('/login')
-  expect(await get('/')).toBe('Ann')
-  await get('/logout')
-  expect(await get('/')).toBe('nobody')
-})
+  /** `/slow` reads its session, and lets a login in another request complete before it ends. */
+  async function serveFastify(mesh: Mesh) {
+    const app = fastify()
+    const store = sessionStore(mesh, EventEmitter)
+    await app.register(fastifyCookie)
+    await app.register(fastifySession, {
+      store,
+      secret: 'tea'.repeat(11),
+      cookie: { secure: false, maxAge: 3_600_000 }
+    })
+    app.get('/', async ({ session }) => ({ user: session.get('user'), maxAge: session.cookie.originalMaxAge }))
+    app.get('/login', async ({ session }) => session.set('user', 'Ann'))
+    app.get('/logout', ({ session }) => session.destroy())
+    app.get('/renew', ({ session }) => session.regenerate())
+    app.get<{ Querystring: { maxAge?: string } }>('/slow', async ({ session, query, cookies }) => {
+      await app.inject({ url: '/login', cookies: cookies as Cookies })
+      if (query.maxAge !== undefined) session.options({ maxAge: Number(query.maxAge) })
+    })
+    return {
+      /** Returns the cookies that the response sets. */
+      async visit(url: string, cookies: Cookies = {}): Promise<Cookies> {
+        const response = await app.inject({ url, cookies })
+        return Object.fromEntries(response.cookies.map(({ name, value }) => [name, value]))
+      },
+      sessionOf: async (cookies: Cookies) => (await app.inject({ url: '/', cookies })).json()
+    }
+  }
 
-it.each([
-  { what: 'only reads', query: '', maxAge: 3_600_000 },
-  { what: 'sets a maxAge', query: '?maxAge=7200000', maxAge: 7_200_000 }
-])('a slow request of @fastify/session that $what keeps a concurrent change', async ({ query, maxAge }) => {
-  await using mesh = await createMesh({ name: 'fastify-concurrent', listen: false })
-  const app = fastify()
-  const store = sessionStore(mesh, EventEmitter)
-  await app.register(fastifyCookie)
-  await app.register(fastifySession, { store, secret: 'tea'.repeat(11), cookie: { secure: false, maxAge: 3_600_000 } })
-  app.get('/', async ({ session }) => ({ user: session.get('user'), maxAge: session.cookie.originalMaxAge }))
-  app.get('/login', async ({ session }) => session.set('user', 'Ann'))
-  app.get<{ Querystring: { maxAge?: string } }>('/slow', async ({ session, query }) => {
-    await app.inject({ url: '/login', cookies })
-    if (query.maxAge !== undefined) session.options({ maxAge: Number(query.maxAge) })
-    return 'done'
+  it('logs a user in and out', async () => {
+    await using mesh = await createMesh({ name: 'fastify-session', listen: false })
+    const { visit, sessionOf } = await serveFastify(mesh)
+    const cookies = await visit('/')
+    await visit('/login', cookies)
+    expect(await sessionOf(cookies)).toHaveProperty('user', 'Ann')
+    await visit('/logout', cookies)
+    expect(await sessionOf(cookies)).not.toHaveProperty('user')
   })
 
-  const cookies = { sessionId: (await app.inject('/')).cookies[0]?.value as string }
-  await app.inject({ url: `/slow${query}`, cookies })
-  expect((await app.inject({ url: '/', cookies })).json()).toEqual({ user: 'Ann', maxAge })
+  it.each([
+    { what: 'only reads', query: '', maxAge: 3_600_000 },
+    { what: 'sets a maxAge', query: '?maxAge=7200000', maxAge: 7_200_000 }
+  ])('keeps a concurrent change if a slow request $what', async ({ query, maxAge }) => {
+    await using mesh = await createMesh({ name: 'fastify-session', listen: false })
+    const { visit, sessionOf } = await serveFastify(mesh)
+    const cookies = await visit('/')
+    await visit(`/slow${query}`, cookies)
+    expect(await sessionOf(cookies)).toEqual({ user: 'Ann', maxAge })
+  })
+
+  it('ends the old cookie of a regenerated session, although the new one counts as unmodified', async () => {
+    await using mesh = await createMesh({ name: 'fastify-session', listen: false })
+    const { visit, sessionOf } = await serveFastify(mesh)
+    const cookies = await visit('/login')
+    await visit('/renew', cookies)
+    expect(await sessionOf(cookies)).not.toHaveProperty('user')
+  })
 })
