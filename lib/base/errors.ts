@@ -16,7 +16,7 @@ interface ErrorMeaning {
 /** All codes. The table in `docs/reference/errors.md` is generated from them. */
 export const ERROR_CODES = {
   ERR_MESH_OPTION: {
-    when: 'An option or argument is missing, unknown or of the wrong type.',
+    when: 'An option or argument is missing, unknown or of the wrong type, or Node.js is too old.',
     retryable: false,
     todo: 'Correct the call. The message shows what to write.'
   },

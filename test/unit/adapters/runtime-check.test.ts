@@ -14,7 +14,7 @@ function withoutGetOrInsert<T>(start: () => T): T {
 }
 
 it('names the version of Node that a mesh or a simulated cluster needs', async () => {
-  const message = `cachemesh needs Node.js 26 or later, but this is ${process.version}`
+  const message = `Node.js 26 or later is required for cachemesh, but this is ${process.version}`
   await expect(withoutGetOrInsert(() => createMesh({ name: 'old' }))).rejects.toThrow(message)
   expect(() => withoutGetOrInsert(() => cluster(1, { seed: 1 }))).toThrow(message)
 })
