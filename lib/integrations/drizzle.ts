@@ -49,6 +49,9 @@ type Table = Exclude<MutationOption['tables'], readonly unknown[] | undefined>
 /** The id of a change lasts longer than any query. */
 const ID_TTL = '1h'
 
+/** With SQLite, Drizzle 1.0 puts the method of a query before its tag in the key, but invalidates by the tag alone. */
+const TAG_PREFIXES = ['', 'all_', 'get_', 'values_', 'run_']
+
 /** For each table of a query: true while a change may wait for its commit, and the id of its last change. */
 type Marks = readonly (true | string | undefined)[]
 
@@ -108,7 +111,8 @@ export function drizzleCache(mesh: Mesh, options: DrizzleOptions): DrizzleCache 
       return orReport(reading)
     },
     async put(key, result, tables, _isTag, config) {
-      if (mesh.state !== 'ready') return
+      // SQLite's `get()` without a row has the result undefined, which Drizzle could not distinguish from a miss.
+      if (mesh.state !== 'ready' || result === undefined) return
       const resultKey = keyOf(key, tables.length > 0)
       const tags = tables.map(tagOf)
       const query = queries.getStore()
@@ -125,7 +129,7 @@ export function drizzleCache(mesh: Mesh, options: DrizzleOptions): DrizzleCache 
       await orReport(results.getOrSet(resultKey, load, { ttl: ttlOf(config), tags, timeout: WAIT_MS_MAX }))
     },
     async onMutate({ tags = [], tables = [] }) {
-      const keys = [tags].flat().flatMap(tag => [keyOf(tag, true), keyOf(tag, false)])
+      const keys = [tags].flat().flatMap(keysOfTag)
       const tableTags = [tables].flat().flatMap(namesOf).map(tagOf)
       const marks = [...keys, ...tableTags].flatMap(name => [
         [name, true] as const,
@@ -147,6 +151,10 @@ function checkStrategy(strategy: unknown): void {
 /** The same query may be cached twice: once until its tables change, and once for its whole TTL. */
 function keyOf(key: string, isAutoInvalidated: boolean): string {
   return shortKey(`${isAutoInvalidated ? 'auto' : 'fixed'}:${key}`)
+}
+
+function keysOfTag(tag: string): string[] {
+  return TAG_PREFIXES.flatMap(prefix => [keyOf(prefix + tag, true), keyOf(prefix + tag, false)])
 }
 
 function idKeyOf(name: string): string {
@@ -190,8 +198,10 @@ function dataOf(result: unknown): unknown {
 }
 
 function rowOf(row: unknown): unknown {
+  // The result of SQLite's `get()` is one row, so this may be a single value. A string has a `length` too.
+  if (typeof row !== 'object' || row === null) return row
   // A non-enumerable `length` distinguishes an array-like row from a row with a column named 'length'.
-  const isList = Object.getOwnPropertyDescriptor(row ?? {}, 'length')?.enumerable === false
+  const isList = Object.getOwnPropertyDescriptor(row, 'length')?.enumerable === false
   return isList ? Array.from(row as ArrayLike<unknown>) : row
 }
 

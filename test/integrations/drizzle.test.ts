@@ -1,29 +1,60 @@
-import { eq } from 'drizzle-orm'
+import * as orm0 from 'drizzle-orm'
 import type { Cache } from 'drizzle-orm/cache/core'
-import { pgSchema, text as pgText } from 'drizzle-orm/pg-core'
-import { integer, sqliteTable, text } from 'drizzle-orm/sqlite-core'
-import { drizzle } from 'drizzle-orm/sqlite-proxy'
+import * as pg0 from 'drizzle-orm/pg-core'
+import * as sqlite0 from 'drizzle-orm/sqlite-core'
+import * as proxy0 from 'drizzle-orm/sqlite-proxy'
+import * as orm1 from 'drizzle-orm1'
+import * as pg1 from 'drizzle-orm1/pg-core'
+import * as sqlite1 from 'drizzle-orm1/sqlite-core'
+import * as proxy1 from 'drizzle-orm1/sqlite-proxy'
 import initSqlJs from 'sql.js'
 import { describe, expect, it } from 'vitest'
 import type { Duration, Mesh } from '../../lib/index.ts'
 import { type DrizzleOptions, drizzleCache } from '../../lib/integrations/drizzle.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 
-const products = sqliteTable('products', { id: integer().primaryKey(), name: text() })
-const orders = sqliteTable('orders', { id: integer().primaryKey(), item: text() })
 const { Database } = await initSqlJs()
+
+type Query = (sql: string, parameters: unknown[]) => Promise<unknown[][]>
+
+const DRIZZLE_0 = {
+  version: '0.45',
+  orm: orm0,
+  pg: pg0,
+  sqlite: sqlite0,
+  connect(query: Query, cache: Cache) {
+    const execute: proxy0.RemoteCallback = async (sql, parameters, method) => {
+      const rows = await query(sql, parameters)
+      return { rows: method === 'get' ? (rows[0] as unknown[]) : rows }
+    }
+    return proxy0.drizzle(execute, { cache })
+  }
+}
+
+/** The tests write their queries alike for both versions, so this one borrows the types of the other. */
+const DRIZZLE_1 = {
+  version: '1.0',
+  orm: orm1,
+  pg: pg1,
+  sqlite: sqlite1,
+  connect(query: Query, cache: Cache) {
+    const get = async (sql: string, parameters: unknown[]) => (await query(sql, parameters))[0]
+    return proxy1.drizzle({ all: query, run: query, get }, { cache: cache as never })
+  }
+} as unknown as typeof DRIZZLE_0
 
 interface Host {
   readonly mesh: Mesh
   readonly cache: Cache
-  readonly db: ReturnType<typeof drizzle>
+  readonly db: proxy0.SqliteRemoteDatabase
 }
 
 /**
  * Two hosts with one database, and the statements that reach it. `beforeWrite` runs before each change. A select takes
  * the first of `delays`.
  */
-async function twoHosts(
+async function twoHostsWith(
+  connect: typeof DRIZZLE_0.connect,
   seed: number,
   options: Partial<DrizzleOptions> = {},
   beforeWrite = async () => {},
@@ -37,17 +68,17 @@ async function twoHosts(
   database.run("INSERT INTO products (name) VALUES ('tea')")
   const sent: string[] = []
   const delays: Duration[] = []
-  const query = async (sql: string, parameters: unknown[]) => {
+  const query: Query = async (sql, parameters) => {
     const statement = sql.split(' ')[0] as string
     sent.push(statement)
     if (statement !== 'select') await beforeWrite()
     const rows = database.exec(sql, parameters)[0]?.values ?? []
     if (statement === 'select' && delays.length > 0) await t.sleep(delays.shift() as Duration)
-    return { rows }
+    return rows
   }
   const [here, there] = t.meshes.map((mesh): Host => {
     const cache = drizzleCache(mesh, { ttl: 'forever', ...options })
-    return { mesh, cache, db: drizzle(query, { cache }) }
+    return { mesh, cache, db: connect(query, cache) }
   }) as [Host, Host]
   return { t, sent, delays, database, here, there }
 }
@@ -60,7 +91,12 @@ function run<T>(t: Cluster, query: PromiseLike<T>): Promise<T> {
   return t.until(Promise.resolve(query), '1d')
 }
 
-describe('drizzleCache', () => {
+describe.each([DRIZZLE_0, DRIZZLE_1])('drizzleCache with Drizzle $version', ({ orm, pg, sqlite, connect }) => {
+  const { integer, sqliteTable, text } = sqlite
+  const products = sqliteTable('products', { id: integer().primaryKey(), name: text() })
+  const orders = sqliteTable('orders', { id: integer().primaryKey(), item: text() })
+  const twoHosts = twoHostsWith.bind(undefined, connect)
+
   it('answers a query on all hosts with one result, until any host changes the table', async () => {
     const { t, sent, here, there } = await twoHosts(10)
     const list = ({ db }: Host) => run(t, db.select().from(products).$withCache())
@@ -71,10 +107,30 @@ describe('drizzleCache', () => {
 
     await run(t, there.db.insert(products).values({ name: 'milk' }))
     expect((await list(here)).map(({ name }) => name)).toEqual(['tea', 'milk'])
-    await run(t, here.db.update(products).set({ name: 'oat milk' }).where(eq(products.id, 2)))
+    await run(t, here.db.update(products).set({ name: 'oat milk' }).where(orm.eq(products.id, 2)))
     expect((await list(there)).map(({ name }) => name)).toEqual(['tea', 'oat milk'])
     await run(t, there.db.delete(products))
     expect(await list(here)).toEqual([])
+  })
+
+  it('returns a single row as the database did, until its tag is invalidated', async () => {
+    const { t, sent, here, there } = await twoHosts(25)
+    const first = ({ db }: Host) => run(t, db.select().from(products).$withCache({ tag: 'first' }).get())
+    await first(here)
+    await t.run('10ms')
+    expect(await first(there)).toEqual({ id: 1, name: 'tea' })
+    expect(sent).toEqual(['select'])
+    await run(t, there.db.$cache.invalidate({ tags: 'first' }))
+    await first(here)
+    expect(sent).toEqual(['select', 'select'])
+  })
+
+  it('reports no error if a query for a single row finds none', async () => {
+    const errors: Error[] = []
+    const { t, here } = await twoHosts(26, { onError: error => errors.push(error) })
+    const first = () => run(t, here.db.select().from(orders).$withCache().get())
+    expect([await first(), await first()]).toEqual([undefined, undefined])
+    expect(errors).toEqual([])
   })
 
   it('keeps the results of other tables', async () => {
@@ -190,7 +246,7 @@ describe('drizzleCache', () => {
 
   it('knows a table in a schema of PostgreSQL by the name that its queries report', async () => {
     const { t, here, there } = await twoHosts(22)
-    const table = pgSchema('shop').table('orders', { item: pgText() })
+    const table = pg.pgSchema('shop').table('orders', { item: pg.text() })
     await t.until(here.cache.put('query', [['tea']], ['shop.orders'], false))
     await t.until(there.cache.onMutate({ tables: table }))
     expect(await t.until(here.cache.get('query', ['shop.orders'], false, true))).toBeUndefined()
