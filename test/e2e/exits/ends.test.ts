@@ -4,9 +4,10 @@
  * @module-tag long
  */
 import { execFile } from 'node:child_process'
-import { mkdtempSync } from 'node:fs'
+import { mkdtempSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { pathToFileURL } from 'node:url'
 import { promisify } from 'node:util'
 import { afterEach, beforeEach, describe, expect, it, onTestFinished } from 'vitest'
 import { createMesh, sharedMesh } from '../../../lib/index.ts'
@@ -75,12 +76,25 @@ describe('a mesh alone in its process', () => {
 
   it.each([
     ['VITEST', 'true'],
-    ['JEST_WORKER_ID', '1'],
-    ['NODE_TEST_CONTEXT', 'child-v8']
+    ['JEST_WORKER_ID', '1']
   ])('is the default under a test runner that sets %s', async (name, value) => {
     const report = await runShortLife({ options: { name: 'shop' }, leave: false }, { [name]: value })
     expect(report).toMatchObject({ members: 1, resources: [] })
     expect(report.scripts.filter(isNetwork)).toEqual([])
+  })
+
+  it.each(['process', 'none'])('is the default under node --test --test-isolation=%s', async isolation => {
+    await processes.member({ name: 'shop' })
+    const file = join(processes.dir, 'alone.test.mjs')
+    writeFileSync(
+      file,
+      `import { createMesh } from '${pathToFileURL(join(PROGRAMS, '../../lib/index.js'))}'
+      await using mesh = await createMesh({ name: 'shop' })
+      console.log('members:', mesh.members.length)`
+    )
+    const words = ['--test', `--test-isolation=${isolation}`, file]
+    const { stdout } = await promisify(execFile)(process.execPath, words, { env: plainEnv(processes.dir) })
+    expect(stdout).toContain('members: 1')
   })
 
   it('is not the default with the option listen, even under a test runner', async () => {
