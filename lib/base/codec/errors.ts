@@ -60,7 +60,7 @@ export function statusOf(thrown: unknown): { readonly status?: number; readonly 
 function describe(thrown: unknown, causesLeft: number): Encoded & { readonly message: string } {
   const message = errorText(thrown, 'the loader')
   if (!isObject(thrown)) return { name: 'Error', message }
-  const cause = fieldOf(thrown, 'cause')
+  const cause = causeOf(thrown)
   return {
     ...fieldsOf(thrown),
     ...statusOf(thrown),
@@ -70,6 +70,16 @@ function describe(thrown: unknown, causesLeft: number): Encoded & { readonly mes
     stack: stackFrames(fieldOf(thrown, 'stack')),
     cause: cause === undefined || causesLeft === 0 ? undefined : describe(cause, causesLeft - 1)
   }
+}
+
+/**
+ * If a disposal fails after an error, `using` throws a SuppressedError, whose message names neither failure. The first
+ * error stands in as its cause.
+ */
+function causeOf(error: object): unknown {
+  return (
+    fieldOf(error, 'cause') ?? (fieldOf(error, 'name') === 'SuppressedError' ? fieldOf(error, 'suppressed') : undefined)
+  )
 }
 
 /** The frames of a stack trace, without the name and message in front of them. */

@@ -35,6 +35,12 @@ describe('a failure of a loader', () => {
     expect(messages).toEqual(['level 0', 'level 1', 'level 2', 'level 3'])
   })
 
+  it('has the first error of a SuppressedError as its cause', () => {
+    const error = rebuilt(new SuppressedError(new Error('release failed'), new NotFound('no such table')))
+    expect(error.cause).toMatchObject({ name: 'NotFound', message: 'no such table' })
+    expect(rebuilt(Object.assign(new Error('muted'), { suppressed: true })).cause).toBeUndefined()
+  })
+
   it('shows where the loader failed, not where the error was rebuilt', () => {
     function failingLoader(): Error {
       return new Error('deep')
