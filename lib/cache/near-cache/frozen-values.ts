@@ -13,6 +13,8 @@ import type { MemoryBudget } from './memory-budget.ts'
 const ENTRY_BYTES = 200
 /** Estimated heap size of one node of a value, excluding its characters and its children. */
 const HEAP_BYTES = { scalar: 8, text: 24, object: 56 } as const
+/** Measured in Node 26. It includes the state, which lies outside the heap. */
+const TEMPORAL_BYTES = 330
 /** The stamp of an outdated entry. It matches no real version. */
 const OUTDATED = -1
 
@@ -78,12 +80,13 @@ export class FrozenValues {
 }
 
 /**
- * Estimates the heap size of a value. It was frozen successfully, so it has only plain objects and arrays, and no
- * cycle.
+ * Estimates the heap size of a value. It was frozen successfully, so it has only plain objects, arrays and Temporal
+ * values, and no cycle.
  */
 function heapBytesOf(value: unknown): number {
   if (typeof value === 'string') return HEAP_BYTES.text + value.length
   if (typeof value !== 'object' || value === null) return HEAP_BYTES.scalar
+  if (Symbol.toStringTag in value) return TEMPORAL_BYTES
   let bytes: number = HEAP_BYTES.object
   if (Array.isArray(value)) for (let i = 0; i < value.length; i++) bytes += heapBytesOf(value[i])
   else for (const name in value) bytes += heapBytesOf((value as Record<string, unknown>)[name])

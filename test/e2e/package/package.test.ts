@@ -106,6 +106,11 @@ it('stores a real Date if it was loaded under a fake one', async () => {
   expect(ran).toEqual({ code: 0, output: '{ at: 1970-01-01T00:00:00.005Z }\n' })
 })
 
+it('works in a Node without Temporal', async () => {
+  const ran = await run(process.execPath, ['--no-harmony-temporal', 'no-temporal.mjs'], { cwd: consumer.dir })
+  expect(ran).toEqual({ code: 0, output: 'undefined Set(1) { 1970-01-01T00:00:00.005Z } ERR_MESH_VALUE\n' })
+})
+
 describe('an application with a thread for its keys', () => {
   it('runs as it is, and in a bundle it learns what to do', async () => {
     const plain = await run(process.execPath, ['threaded.mjs'], { cwd: consumer.dir })
@@ -251,12 +256,15 @@ describe('the package', () => {
     expect(missing).toEqual([])
   })
 
-  it('has types that accept correct code and reject mistakes, under strict settings', async () => {
+  it('has types that accept correct code and reject mistakes, under strict settings and without Temporal', async () => {
     consumer.link('@types/node')
     const tsc = require.resolve('typescript/package.json').replace(/package\.json$/, 'bin/tsc')
     const ran = await run(process.execPath, [tsc, '-p', 'tsconfig.json'], { cwd: consumer.dir })
     expect(ran.output).toBe('')
     expect(ran.code).toBe(0)
+    const files = await run(process.execPath, [tsc, '-p', 'tsconfig.json', '--listFilesOnly'], { cwd: consumer.dir })
+    expect(files.output).toContain('lib.esnext.disposable.d.ts')
+    expect(files.output).not.toContain('lib.esnext.temporal.d.ts')
   })
 })
 

@@ -34,4 +34,5 @@ it('writes values that JSON does not know', () => {
   const value = { at: new Date(0), big: 2n ** 64n, map: new Map([['a', 1]]), set: new Set([1]), text: 'plain' }
   const texts = { at: '1970-01-01T00:00:00.000Z', big: '18446744073709551616', text: 'plain' }
   expect(JSON.parse(jsonText(value))).toEqual({ ...texts, map: [['a', 1]], set: [1] })
+  expect(jsonText([new Temporal.Instant(1n)])).toBe('["1970-01-01T00:00:00.000000001Z"]')
 })

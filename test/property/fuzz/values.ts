@@ -2,6 +2,7 @@
 import { Decimal } from 'decimal.js'
 import { ClassTable, classCodec } from '../../../lib/base/codec/classes.ts'
 import { shapesHeader } from '../../support/shapes-header.ts'
+import { TEMPORAL_VALUES } from '../../support/temporal.ts'
 import type { Dice } from './dice.ts'
 import { concat } from './mutate.ts'
 
@@ -47,11 +48,11 @@ export function randomValue(dice: Dice, depth = 0): unknown {
     case 4:
       return BigInt(dice.below(2 ** 32)) ** BigInt(dice.size(12))
     case 5:
-      return new Date(dice.below(2 ** 41))
+      return dice.chance(0.3) ? new Date(dice.below(2 ** 41)) : dice.pick(Object.values(TEMPORAL_VALUES))
     case 6:
       return Buffer.from(dice.bytes(dice.size(300)))
     case 7:
-      return new Float64Array(dice.size(4))
+      return new (dice.pick([Float64Array, Float16Array]))(dice.size(4))
     case 8:
     case 9:
       return dice.text(120)

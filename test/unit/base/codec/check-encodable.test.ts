@@ -77,6 +77,7 @@ describe('inspect', () => {
       'value.o is an object with a prototype of its own: add its class to the option `classes`, or store plain data',
       { o: Object.create({ a: 1 }) }
     ],
+    ['value.n is raw JSON: store its text, and call JSON.rawJSON after the read', { n: JSON.rawJSON('1') }],
     ['value.o has a key that is a symbol: use strings as keys', { o: { [Symbol('x')]: 1 } }],
     // biome-ignore lint/suspicious/noSparseArray: this is the case
     ['value.a[1] is a hole: fill the array', { a: [1, , 2] }],

@@ -1,5 +1,5 @@
 import { deepStrictEqual } from 'node:assert'
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { DEPTH_MAX } from '../../../../lib/base/codec/check-encodable.ts'
 import { customCodec, defaultCodec, freeze, type UserCodec } from '../../../../lib/base/codec/values.ts'
 import { isMeshError } from '../../../../lib/base/errors.ts'
@@ -17,6 +17,7 @@ describe('the default codec', () => {
       'dates, odd ones too',
       [new Date(0), new Date(-1), new Date(1_700_000_000_123), new Date(8.64e15), new Date(-8.64e15)]
     ],
+    ['floats of 16 bits', Float16Array.of(0.5, -2, 65_504)],
     ['bigints of any size', [0n, -1n, 2n ** 63n, -(2n ** 64n), 2n ** 5000n, -(2n ** 5000n) - 1n]],
     [
       'keys that look like something else',
@@ -79,6 +80,18 @@ describe('the default codec', () => {
     const { runInNewContext } = await import('node:vm')
     const foreign: unknown = runInNewContext('({ m: new Map([[1, [2]]]), d: new Date(5), u: new Uint8Array([1]) })')
     deepStrictEqual(roundTrip(foreign), { m: new Map([[1, [2]]]), d: new Date(5), u: new Uint8Array([1]) })
+  })
+
+  it('refuses a typed array that a later runtime may add', async () => {
+    class Float8Array extends Uint8Array {}
+    Object.defineProperty(Float8Array.prototype, 'BYTES_PER_ELEMENT', { value: 1 })
+    // The module captures this getter when it loads.
+    const getter = vi.spyOn(Object.getPrototypeOf(Uint8Array.prototype), Symbol.toStringTag as never, 'get')
+    onTestFinished(() => getter.mockRestore())
+    vi.resetModules()
+    const { defaultCodec: codec } = await import('../../../../lib/base/codec/values.ts')
+    getter.mockReturnValue('Float8Array')
+    expect(() => codec.encode({ weights: new Float8Array(1) }, AT)).toThrow('value.weights is a Float8Array')
   })
 
   it('returns memory that later values do not write to', () => {

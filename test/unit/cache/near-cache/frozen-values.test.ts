@@ -8,3 +8,10 @@ it('the strings in a frozen value count against the memory budget with their len
   values.getOrDecode({ namespace: 'n', key: 'k', hash: 1, stamp: 1 }, () => ({ lines: ['x'.repeat(10_000)] }))
   expect(values.bytes).toBeGreaterThan(10_000)
 })
+
+it('Temporal values count with their state, although they have no properties', () => {
+  const values = new FrozenValues(new MemoryBudget(1e6, { bytes: 0, recordPut: new Signal() }))
+  const times = Array.from({ length: 30 }, () => new Temporal.Instant(0n))
+  values.getOrDecode({ namespace: 'n', key: 'k', hash: 1, stamp: 1 }, () => times)
+  expect(values.bytes).toBeGreaterThan(30 * 300)
+})
