@@ -291,5 +291,7 @@ export function got(value: unknown): string {
     return `${value} (${typeof value})`
   if (typeof value === 'function') return 'a function'
   if (Array.isArray(value)) return `an array of ${value.length}`
+  const tag = Object.prototype.toString.call(value).slice(8, -1)
+  if (tag.startsWith('Temporal.')) return `${value} (${tag})`
   return typeof value === 'object' ? `an object (${value.constructor?.name ?? 'no prototype'})` : `a ${typeof value}`
 }

@@ -410,7 +410,7 @@ describe('caughtUp', () => {
     const connect = vi.fn(() => Promise.reject(new Error('connect ECONNREFUSED')))
     const following = await followPostgres(mesh, { connect, tables: { products } })
     await vi.waitUntil(() => connect.mock.calls.length > 1, WAIT_MS)
-    await expect(following.caughtUp({ timeout: 20 })).rejects.toMatchObject({
+    await expect(following.caughtUp({ timeout: Temporal.Duration.from('PT0.02S') })).rejects.toMatchObject({
       code: 'ERR_MESH_TIMEOUT',
       message: expect.stringMatching(/did not catch up with PostgreSQL within 20 ms.*ECONNREFUSED/)
     })

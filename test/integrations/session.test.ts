@@ -112,27 +112,28 @@ describe('sessionStore', () => {
     expect(await call(t, done => second.length(done))).toBe(50)
   })
 
-  it('expires a session when its cookie expires, or some time after the last request', async () => {
-    const t = cluster(2, { seed: 31 })
-    await t.run('3s')
-    const [first, second] = t.meshes.map(
-      (mesh): SessionStore => sessionStore(mesh, session.Store, { ttl: '1m' })
-    ) as Two
-    await call(t, done => first.set('shop', { cookie: { expires: inMs(30_000) } }, done))
-    await call(t, done => first.set('browser', { cookie: { expires: null } }, done))
-    // The framework refuses this cookie itself, with an error that names it.
-    await call(t, done => first.set('no date', { cookie: { expires: new Date(Number.NaN) } }, done))
-    await call(t, done => first.set('over', { cookie: { expires: inMs(-1) } }, done))
-    const ids = async (): Promise<string[]> => Object.keys(await call<object>(t, done => second.all(done))).sort()
-    expect(await ids()).toEqual(['browser', 'no date', 'shop'])
-    await t.run('40s')
-    expect(await ids()).toEqual(['browser', 'no date'])
-    await call(t, done => second.touch('browser', { cookie: { expires: null } }, done))
-    await t.run('40s')
-    expect(await ids()).toEqual(['browser'])
-    await t.run('30s')
-    expect(await ids()).toEqual([])
-  })
+  it.each(['1m', Temporal.Duration.from('PT1M')] as const)(
+    'expires a session when its cookie expires, or %s after the last request',
+    async ttl => {
+      const t = cluster(2, { seed: 31 })
+      await t.run('3s')
+      const [first, second] = t.meshes.map((mesh): SessionStore => sessionStore(mesh, session.Store, { ttl })) as Two
+      await call(t, done => first.set('shop', { cookie: { expires: inMs(30_000) } }, done))
+      await call(t, done => first.set('browser', { cookie: { expires: null } }, done))
+      // The framework refuses this cookie itself, with an error that names it.
+      await call(t, done => first.set('no date', { cookie: { expires: new Date(Number.NaN) } }, done))
+      await call(t, done => first.set('over', { cookie: { expires: inMs(-1) } }, done))
+      const ids = async (): Promise<string[]> => Object.keys(await call<object>(t, done => second.all(done))).sort()
+      expect(await ids()).toEqual(['browser', 'no date', 'shop'])
+      await t.run('40s')
+      expect(await ids()).toEqual(['browser', 'no date'])
+      await call(t, done => second.touch('browser', { cookie: { expires: null } }, done))
+      await t.run('40s')
+      expect(await ids()).toEqual(['browser'])
+      await t.run('30s')
+      expect(await ids()).toEqual([])
+    }
+  )
 
   it('moves the expiry of the cookie with each request', async () => {
     const { t, stores } = await startStores(32)

@@ -9,6 +9,7 @@
  * Both are ordinary members, except that the thread confirms the invalidations of near copies (`mailbox.ts`). This
  * class presents them to the application as one: they start and leave together, and their health is combined.
  */
+import { callTimeoutMs } from '../../api/call-options.ts'
 import { type Health, type HealthCheck, healthOfBoth } from '../../api/health.ts'
 import type { Mesh, ReadyOptions } from '../../api/mesh.ts'
 import type { MeshSettings } from '../../api/mesh-options.ts'
@@ -180,8 +181,10 @@ export class ThreadedMember extends LocalMember {
   }
 
   override async ready(options: ReadyOptions = {}): Promise<void> {
-    const { warm = 0, timeout, signal } = options
-    const keysReady = async (): Promise<void> => (warm > 0 ? this.#threadReady({ warm, timeout }) : undefined)
+    const { warm = 0, signal } = options
+    // The thread gets milliseconds, because a Temporal.Duration cannot be cloned.
+    const keysReady = async (): Promise<void> =>
+      warm > 0 ? this.#threadReady({ warm, timeout: callTimeoutMs(options) }) : undefined
     await Promise.all([super.ready(options), unlessAborted(signal, keysReady)])
   }
 

@@ -1,7 +1,8 @@
 /** Checks the arguments and options of the calls of `cachemesh/lock`. */
 import { inspect } from 'node:util'
 import { type Duration, MeshError } from '../../index.ts'
-import { msOf, timeText } from '../shared/amounts.ts'
+import { timeText } from '../shared/amounts.ts'
+import { durationMsOf, isTemporalDuration } from '../shared/duration.ts'
 
 interface DurationOption {
   readonly what: string
@@ -20,8 +21,8 @@ export const WAIT: DurationOption = { what: 'the wait for a lock or a tick', usu
 export const TICK: DurationOption = { what: 'the ttl of a tick', usual: '1h', msMin: 1_000, msMax: 400 * DAY_MS }
 
 export function durationMs({ what, usual, msMin, msMax }: DurationOption, given: Duration = usual): number {
-  const ms = typeof given === 'string' ? msOf(given) : given
-  if (typeof ms === 'number' && ms >= msMin && ms <= msMax) return ms
+  const ms = durationMsOf(given, what)
+  if (ms >= msMin && ms <= msMax) return ms
   const expected = `a duration from ${timeText(msMin)} to ${timeText(msMax)}`
   throw refusal(what, expected, given, `Write '${usual}', or a number of milliseconds.`)
 }
@@ -62,6 +63,6 @@ export function checkCall<Options extends object>(
 }
 
 function refusal(what: string, expected: string, given: unknown, advice: string): MeshError {
-  const got = inspect(given, { depth: 0, maxStringLength: 60 })
+  const got = isTemporalDuration(given) ? given : inspect(given, { depth: 0, maxStringLength: 60 })
   return new MeshError('ERR_MESH_OPTION', `Expected ${what} to be ${expected}, got ${got}. ${advice}`)
 }

@@ -17,7 +17,7 @@ function threadOf(t: Cluster): Thread<ThreadAnswers> {
   const answers: ThreadAnswers = {
     make: async () => member.id,
     join: async () => member.health(),
-    ready: options => member.ready(options),
+    ready: options => member.ready(structuredClone(options)),
     leave: time => member.leaveWithin(time),
     witnessAnswered: () => Promise.reject(new Error('This mesh has no witness.'))
   }
@@ -59,6 +59,14 @@ it('waits for an address that is silent, because its thread is not the mesh', as
   const member = await application(t, () => [THREAD_ADDRESS, 'member-1:7700'])
   expect((await errorOf(t, member.ready({ timeout: '1s' }))).message).toContain('an address that was named is silent')
   await t.until(member.ready())
+})
+
+it('passes a Temporal.Duration on to its thread, although that cannot be cloned', async () => {
+  const t = await formed(2, { seed: 15 })
+  const ready = vi.spyOn(keysMember(t), 'ready')
+  const member = await application(t, () => [THREAD_ADDRESS])
+  await t.until(member.ready({ warm: 0.9, timeout: Temporal.Duration.from({ seconds: 30 }) }))
+  expect(ready).toHaveBeenCalledWith({ warm: 0.9, timeout: 30_000 })
 })
 
 it('leaves although its thread cannot exit, because its disk hangs', async () => {

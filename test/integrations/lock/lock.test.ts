@@ -225,6 +225,8 @@ it('says what is wrong with an argument', async () => {
   expect(() => createLocks(member, { ttl: 30 })).toThrow(
     "Expected the ttl of a lock to be a duration from 1 s to 1 d, got 30. Write '10s', or a number of milliseconds."
   )
+  expect(() => createLocks(member, { ttl: Temporal.Duration.from('PT10S') })).not.toThrow()
+  expect(() => createLocks(member, { ttl: Temporal.Duration.from('P2D') })).toThrow('from 1 s to 1 d, got P2D.')
   expect(() => locks.lead('outbox', undefined as never)).toThrow(/the work in lead to be a function/)
   await expect(locks.tryAcquire('')).rejects.toThrow(/the name in tryAcquire to be a string/)
   await expect(locks.using('a', never, { timeout: 1 } as never)).rejects.toThrow(/'timeout'.*are ttl, wait, signal/)

@@ -379,7 +379,21 @@ describe('expiresAt', () => {
     expect(await t.until(products(t, 2).get('k'))).toBeUndefined()
   })
 
-  it('is refused beside a ttl, or if it is no number', async () => {
+  it('may be an Instant or a ZonedDateTime, as a ttl may be a Temporal.Duration', async () => {
+    const t = await withProducts(3, 1042)
+    const cache = products(t, 1)
+    await t.until(cache.set('ttl', 1, { ttl: Temporal.Duration.from({ seconds: 5 }) }))
+    const end = Temporal.Instant.fromEpochMilliseconds((await t.until(cache.getEntry('ttl')))?.expiresAt as number)
+    await t.until(cache.set('set', 2, { expiresAt: end }))
+    await t.until(cache.getOrSet('loaded', () => 3, { expiresAt: end.toZonedDateTimeISO('Asia/Tokyo') }))
+    const readAll = () => t.until(products(t, 2).getMany(['ttl', 'set', 'loaded']))
+    await t.run('3s')
+    expect(await readAll()).toEqual([1, 2, 3])
+    await t.run('3s')
+    expect(await readAll()).toEqual([undefined, undefined, undefined])
+  })
+
+  it('is refused beside a ttl, or if it is no timestamp', async () => {
     const t = await withProducts(3, 1041)
     for (const options of [{ expiresAt: 1, ttl: '1m' }, { expiresAt: 'tomorrow' }, { expiresAt: Number.NaN }])
       expect((await errorOf(t, products(t, 0).set('k', 1, options as never))).code).toBe('ERR_MESH_OPTION')

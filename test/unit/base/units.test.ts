@@ -1,5 +1,6 @@
 import { describe, expect, it } from 'vitest'
-import { byteCount, durationMs, ttlMs } from '../../../lib/base/units.ts'
+import { byteCount, durationMs, timestampMs, ttlMs } from '../../../lib/base/units.ts'
+import { durationMsOf } from '../../../lib/integrations/shared/duration.ts'
 import { refusalOf } from '../../support/refusal.ts'
 
 describe('durations', () => {
@@ -35,6 +36,9 @@ describe('durations', () => {
     {},
     [],
     5n,
+    new Temporal.Duration(),
+    Temporal.Duration.from('-PT1S'),
+    new Temporal.Instant(5n),
     'forever'
   ])('%s is refused, with what to write instead', value => {
     const { code, message } = refusalOf(() => durationMs(value, 'ttl of cache'))
@@ -53,6 +57,40 @@ describe('durations', () => {
   it("a ttl may be 'forever'", () => {
     expect(ttlMs('forever', 'ttl')).toBe(Number.POSITIVE_INFINITY)
     expect(() => ttlMs('always', 'ttl')).toThrow("Expected ttl to be a duration above 0, or 'forever', got 'always'")
+  })
+})
+
+describe.each([
+  ['the core', durationMs],
+  ['an integration', durationMsOf]
+])('a Temporal.Duration in an option of %s', (_, msOf) => {
+  it.each([
+    ['PT1H30M', 5_400_000],
+    ['PT0.0005S', 0.5],
+    ['P2W1DT1S', 15 * 86_400_000 + 1_000]
+  ])('%s is %d ms', (text, ms) => {
+    expect(msOf(Temporal.Duration.from(text), 'ttl')).toBe(ms)
+  })
+
+  it.each(['P1M', 'P1Y'])('%s is refused, with the reason', text => {
+    const { code, message } = refusalOf(() => msOf(Temporal.Duration.from(text), 'ttl'))
+    expect(code).toBe('ERR_MESH_OPTION')
+    expect(message).toContain(`Expected ttl to be a duration without months or years, got ${text}`)
+    expect(message).toContain('Their length varies')
+  })
+})
+
+describe('timestamps', () => {
+  const instant = new Temporal.Instant(5_000_001n)
+
+  it.each([5, instant, instant.toZonedDateTimeISO('Asia/Tokyo')])('%s is 5 ms after 1970 began', given => {
+    expect(timestampMs(given, 'expiresAt')).toBe(5)
+  })
+
+  it('need a time zone', () => {
+    expect(() => timestampMs(new Temporal.PlainDate(2027, 1, 8), 'expiresAt')).toThrow(
+      /got 2027-01-08 \(Temporal.PlainDate\).*add a time zone/
+    )
   })
 })
 
