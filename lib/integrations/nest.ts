@@ -136,7 +136,14 @@ function cacheManagerOf(mesh: Mesh, { cache }: MeshModuleOptions): Cache {
   return new MeshCacheManager(mesh, cache)
 }
 
-type Ttl = number | ((value: never) => number) | undefined
+/** As in cache-manager 8, `null` never expires, and a TTL of 0 or less deletes the key. */
+type FixedTtl = number | null | undefined
+type Ttl = FixedTtl | ((value: never) => FixedTtl)
+interface Item<T> {
+  key: string
+  value: T
+  ttl?: FixedTtl
+}
 interface WrapOptions {
   readonly ttl?: Ttl
   readonly refreshThreshold?: Ttl
@@ -191,11 +198,10 @@ export class MeshCacheManager implements Cache {
 
   ttl = async (key: string): Promise<number | undefined> => endOf(await this.#entry(key))
 
-  set = <T>(key: string, value: T, ttl?: number): Promise<T> =>
+  set = <T>(key: string, value: T, ttl?: FixedTtl): Promise<T> =>
     this.#write('set', { key, value }, value, () => this.#put(key, value, ttl))
 
-  mset = <T>(list: { key: string; value: T; ttl?: number }[]): Promise<{ key: string; value: T; ttl?: number }[]> =>
-    this.#write('mset', { list }, list, () => this.#putAll(list))
+  mset = <T>(list: Item<T>[]): Promise<Item<T>[]> => this.#write('mset', { list }, list, () => this.#putAll(list))
 
   del = (key: string): Promise<boolean> => this.#write('del', { key }, true, () => this.#cache.delete(shortKey(key)))
 
@@ -285,9 +291,8 @@ export class MeshCacheManager implements Cache {
     return this.#read('ttl', { key }, () => this.#cache.getEntry(shortKey(key), briefRead()))
   }
 
-  /** Undefined is a miss, as in cache-manager. */
-  #put(key: string, value: unknown, ttl: number | undefined): Promise<unknown> {
-    if (value === undefined) return this.#cache.delete(shortKey(key))
+  #put(key: string, value: unknown, ttl: FixedTtl): Promise<unknown> {
+    if (isDeletion({ key, value, ttl })) return this.#cache.delete(shortKey(key))
     const writing = this.#cache.set(shortKey(key), value, { ttl: this.#ttlOf(ttl, value) })
     return briefWrite(this.#mesh, 'Nest', writing).catch(error => this.#leaveUncached([shortKey(key)], error))
   }
@@ -303,9 +308,9 @@ export class MeshCacheManager implements Cache {
   }
 
   /** The last entry of a key counts. */
-  #putAll(list: readonly { key: string; value: unknown; ttl?: number }[]): Promise<unknown> {
+  #putAll(list: readonly Item<unknown>[]): Promise<unknown> {
     const entries = [...new Map(list.map(entry => [shortKey(entry.key), entry]))]
-    const written = entries.filter(([, { value }]) => value !== undefined)
+    const written = entries.filter(([, item]) => !isDeletion(item))
     return Promise.all([
       this.#cache
         .setMany(written.map(([key, { value, ttl }]) => [key, value, { ttl: this.#ttlOf(ttl, value) }]))
@@ -315,14 +320,14 @@ export class MeshCacheManager implements Cache {
             error
           )
         ),
-      this.#cache.deleteMany(entries.filter(([, { value }]) => value === undefined).map(([key]) => key))
+      this.#cache.deleteMany(entries.filter(([, item]) => isDeletion(item)).map(([key]) => key))
     ])
   }
 
   #ttlOf(ttl: Ttl, value: unknown): Duration | 'forever' {
     const ttlMs = numberOf(ttl, value)
     if (ttlMs === undefined) return this.#ttl
-    return ttlMs === 0 ? 'forever' : exactTtl(ttlMs)
+    return ttlMs === null ? 'forever' : exactTtl(ttlMs)
   }
 
   async #read<T>(event: string, asked: object, read: () => Promise<T>): Promise<T | undefined> {
@@ -360,8 +365,13 @@ function keysIn(written: Written): string[] {
 /** After these errors, `wrap` does not call its function: the call is wrong, or the origin has failed or is busy. */
 const FINAL = ['ERR_MESH_OPTION', 'ERR_MESH_KEY', 'ERR_MESH_LOAD', 'ERR_MESH_BACKOFF', 'ERR_MESH_OVERLOADED'] as const
 
-function numberOf(ttl: Ttl, value: unknown): number | undefined {
-  return typeof ttl === 'function' ? ttl(value as never) : (ttl ?? undefined)
+function numberOf(ttl: Ttl, value: unknown): FixedTtl {
+  return typeof ttl === 'function' ? ttl(value as never) : ttl
+}
+
+/** Undefined is a miss, as in cache-manager. */
+function isDeletion({ value, ttl }: Item<unknown>): boolean {
+  return value === undefined || (typeof ttl === 'number' && ttl <= 0)
 }
 
 function endOf(entry: Entry<unknown> | undefined): number | undefined {

@@ -18,7 +18,7 @@ function errorsOf(keyv: Keyv): unknown[] {
   return errors
 }
 
-// The suite, like cache-manager, exists for Keyv 5 only. Its types name an older Vitest and the installed Keyv 6.
+// The suite exists for Keyv 5 only. Its types name an older Vitest and the installed Keyv 6.
 describe('the suite of keyv', () => {
   keyvTestSuite(vitest as never, Keyv as never, () => keyvStore(mesh))
   keyvIteratorTests(vitest as never, Keyv as never, () => keyvStore(mesh))
@@ -144,7 +144,7 @@ it('returns what can be read of many keys while a member does not answer', async
 })
 
 it('serves cache-manager, which loads a missing value once', async () => {
-  const cache = createCache({ stores: [new Keyv({ store: keyvStore(mesh), namespace: 'manager' })], ttl: 60_000 })
+  const cache = createCache({ stores: [new Keyv6({ store: keyvStore(mesh), namespace: 'manager' })], ttl: 60_000 })
   let loads = 0
   const load = async () => ({ loads: ++loads })
   expect([await cache.wrap('key', load), await cache.wrap('key', load)]).toEqual([{ loads: 1 }, { loads: 1 }])

@@ -64,18 +64,26 @@ describe.each([
     expect(await cache.get('nothing')).toBeUndefined()
   })
 
-  it('tells when a value expires, and keeps it for ever without a ttl or with 0', async () => {
+  it('tells when a value expires, and keeps it for ever without a ttl or with null', async () => {
     await cache.mset([
       { key: 'hour', value: 1, ttl: HOUR_MS },
       { key: 'ever', value: 1 },
-      { key: 'zero', value: 1, ttl: 0 }
+      { key: 'null', value: 1, ttl: null }
     ])
     const leftMs = ((await cache.ttl('hour')) as number) - Date.now()
     expect(leftMs).toBeGreaterThan(HOUR_MS / 2)
     expect(leftMs).toBeLessThanOrEqual(HOUR_MS)
-    expect([await cache.ttl('ever'), await cache.ttl('zero'), await cache.ttl('none')]).toEqual(
+    expect([await cache.ttl('ever'), await cache.ttl('null'), await cache.ttl('none')]).toEqual(
       Array(3).fill(undefined)
     )
+  })
+
+  it('deletes a key that is written with the ttl 0', async () => {
+    const keys = ['by set', 'by mset']
+    await cache.mset(keys.map(key => ({ key, value: 'old' })))
+    await cache.set('by set', 'new', 0)
+    await cache.mset([{ key: 'by mset', value: 'new', ttl: 0 }])
+    expect(await cache.mget(keys)).toEqual([undefined, undefined])
   })
 
   it('calls the function of wrap once for callers at the same time, and not again', async () => {
@@ -94,7 +102,7 @@ describe.each([
       expect(Math.ceil(((endMs as number) - Date.now()) / HOUR_MS)).toBe(3)
   })
 
-  it.each([-5, Number.POSITIVE_INFINITY, null as never])('takes the ttl %s', async ttl => {
+  it.each([-5, Number.POSITIVE_INFINITY, null])('takes the ttl %s', async ttl => {
     expect(await cache.wrap(`wrapped for ${ttl}`, () => 'tea', ttl)).toBe('tea')
     expect(await cache.set(`set for ${ttl}`, 'tea', ttl)).toBe('tea')
   })
