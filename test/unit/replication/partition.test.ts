@@ -80,12 +80,12 @@ test.each<[string, boolean, (partition: Partition) => void]>([
   ['has the end of the log', true, partition => partition.inherit(EPOCH, 1)],
   ['lacks the last change', false, partition => partition.inherit(EPOCH, 2)],
   ['has followed another epoch', false, partition => partition.inherit({ stamp: 2, member: 'a' }, 1)]
-])('if a successor %s, it may answer: %s', (_, mayAnswer, notify) => {
+])('if a successor %s, it is current: %s', (_, isCurrent, notify) => {
   const [early, late] = [successor(), successor()]
   notify(early)
   for (const partition of [early, late]) partition.take(NEXT_EPOCH, ['a', 'c'])
   notify(late)
-  expect([early.mayAnswer, late.mayAnswer]).toEqual([mayAnswer, mayAnswer])
+  expect([early.isCurrent, late.isCurrent]).toEqual([isCurrent, isCurrent])
 })
 
 test('a successor stops answering when it promises the epoch of another member', () => {
@@ -93,14 +93,14 @@ test('a successor stops answering when it promises the epoch of another member',
   partition.inherit(EPOCH, 1)
   partition.take(NEXT_EPOCH, ['a', 'c'])
   partition.promise(LATER_EPOCH)
-  expect(partition.mayAnswer).toBe(false)
+  expect(partition.isCurrent).toBe(false)
 })
 
 test('a backup that takes over no longer counts as in sync', () => {
   const partition = successor()
   expect(partition.isAwaitedBackup()).toBe(true)
   partition.take(NEXT_EPOCH, ['a', 'c'])
-  expect([partition.isInSync, partition.isAwaitedBackup(), partition.mayAnswer]).toEqual([false, false, false])
+  expect([partition.isInSync, partition.isAwaitedBackup(), partition.isCurrent]).toEqual([false, false, false])
 })
 
 /** The previous primary `a`, which has handed the partition to its in-sync backup. */
@@ -119,11 +119,11 @@ test.each<[string, boolean, (partition: Partition) => void]>([
   ['has promised a later epoch', false, partition => partition.promise(NEXT_EPOCH)],
   ['has stalled', false, partition => partition.stallEnded()],
   ['has dropped its copy', false, partition => partition.dropped()]
-])('if a previous primary %s, it may answer: %s', (_, mayAnswer, happen) => {
+])('if a previous primary %s, it is current: %s', (_, isCurrent, happen) => {
   const partition = predecessor()
   happen(partition)
   partition.checkInvariants()
-  expect(partition.mayAnswer).toBe(mayAnswer)
+  expect(partition.isCurrent).toBe(isCurrent)
 })
 
 test('a backup is complete, even if the last records expire before they are sent', () => {
