@@ -56,6 +56,20 @@ it('lets a caller go on with further calls that need no I/O', async () => {
   expect([await turn(), await turn()]).toEqual([[0], [1]])
 })
 
+it('queues a result that needed I/O, even if it becomes ready while the turn has time left', async () => {
+  const { queue, turn } = setUp()
+  const served: string[] = []
+  const reply = Promise.withResolvers<void>()
+  const call = (name: string, result = Promise.resolve()) => queue.add(result).then(() => served.push(name))
+  void call('first').then(() => call('first again', reply.promise))
+  await turn()
+  void call('second').then(() => reply.resolve())
+  void call('third')
+  await turn()
+  await turn()
+  expect(served).toEqual(['first', 'second', 'third', 'first again'])
+})
+
 it('sends an endless loop of calls back to the end of the queue', async () => {
   const { call, turn } = setUp()
   const loop = async (): Promise<void> => {
