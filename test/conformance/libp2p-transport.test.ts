@@ -10,7 +10,11 @@ import type { Stream } from '@libp2p/interface'
 import { afterEach, describe, expect, test, vi } from 'vitest'
 import { FrameStream } from '../../lib/adapters/libp2p/frame-stream.ts'
 import { admitDialer, GREETING_BYTES, greetingWith, PUBLIC_KEY_BYTES } from '../../lib/adapters/libp2p/handshake.ts'
-import { decodeGreeting, encodeGreeting, type Greeting } from '../../lib/adapters/libp2p/links.ts'
+import {
+  type AgreementMessage,
+  decodeAgreementMessage,
+  encodeAgreementMessage
+} from '../../lib/adapters/libp2p/links.ts'
 import { lanesOf, WINDOW_BYTES } from '../../lib/adapters/libp2p/muxer.ts'
 import { meshNode } from '../../lib/adapters/libp2p/node.ts'
 import { Libp2pPubSub } from '../../lib/adapters/libp2p/pubsub.ts'
@@ -123,7 +127,7 @@ describe('links', () => {
     const a = await member()
     const b = await member()
     await b.transport.connect(a.address)
-    // Bytes that overtake the greeting belong to no link yet, and are not reported.
+    // Bytes that overtake the agreement belong to no link yet, and are not reported.
     await settle(() => a.events.history.length === 1, 'the link at a')
     b.transport.send(a.transport.self, 'bulk', new Uint8Array(1_000_000))
     await settle(() => a.events.frames === 1, 'the frame')
@@ -184,7 +188,7 @@ describe('links', () => {
     expect(await b.transport.connect(`${address.host}:${address.port}`)).toBe(a.transport.self)
   })
 
-  test('a dial gets no answer from a peer that proves itself and never greets', async () => {
+  test('a dial gets no answer from a peer that proves itself and never agrees on a link', async () => {
     const a = await member()
     const { tcp } = await rawPeer()
     await expect(a.transport.connect(`127.0.0.1:${await tcp.listen('127.0.0.1', 0)}`)).rejects.toThrow(ConnectTimeout)
@@ -201,11 +205,11 @@ describe('links', () => {
   })
 
   test.each(['smaller', 'larger'] as const)(
-    'a peer with a %s id gets no link by a wrong greeting, or by none',
+    'a peer with a %s id gets no link by a wrong message, or by none',
     async id => {
       const { member: a, dial } = await memberAndRawPeer(id)
-      const outOfTurn = encodeGreeting({ kind: id === 'smaller' ? 'accept' : 'demand', offer: 1 })
-      const otherOffer = encodeGreeting({ kind: 'accept', offer: 99 })
+      const outOfTurn = encodeAgreementMessage({ kind: id === 'smaller' ? 'accept' : 'demand', offer: 1 })
+      const otherOffer = encodeAgreementMessage({ kind: 'accept', offer: 99 })
       for (const frame of [Uint8Array.of(1, 2, 3), new Uint8Array(200), outOfTurn, otherOffer, undefined]) {
         const { connection, data } = await dial()
         if (frame !== undefined) data.send(frame)
@@ -217,11 +221,11 @@ describe('links', () => {
 
   test('a link gives way to a later demand, but neither to an offer nor to a demand that comes late', async () => {
     const { member: a, dial } = await memberAndRawPeer('smaller')
-    const answerTo = async (greeting: Greeting) => {
-      const { data, greetings } = await dial()
-      data.send(encodeGreeting(greeting))
-      await settle(() => greetings.length === 1, 'the answer')
-      return greetings[0]!.kind
+    const answerTo = async (message: AgreementMessage) => {
+      const { data, messages } = await dial()
+      data.send(encodeAgreementMessage(message))
+      await settle(() => messages.length === 1, 'the answer')
+      return messages[0]!.kind
     }
     expect(await answerTo({ kind: 'offer', offer: 2 })).toBe('accept')
     expect(await answerTo({ kind: 'demand', offer: 1 })).toBe('refuse')
@@ -244,10 +248,10 @@ describe('links', () => {
 
   test('a frame that overtakes the accept is delivered after onUp', async () => {
     const { member: a, dial } = await memberAndRawPeer('larger')
-    const { connection, data, greetings } = await dial()
-    await settle(() => greetings.length === 1, 'the demand')
+    const { connection, data, messages } = await dial()
+    await settle(() => messages.length === 1, 'the demand')
     lanesOf(connection).bulk.send(Uint8Array.of(0, 0, 0, 1, 9))
-    data.send(encodeGreeting({ kind: 'accept', offer: greetings[0]!.offer }))
+    data.send(encodeAgreementMessage({ kind: 'accept', offer: messages[0]!.offer }))
     await settle(() => a.events.frames === 1, 'the frame')
     expect(a.events.history).toEqual(['up'])
   })
@@ -641,20 +645,20 @@ async function rawPeer() {
   const connectTo = async (address: Address) => node.upgradeOutbound(await tcp.dial(address), stop.signal)
   const dial = async (address: Address) => {
     const connection = await connectTo(address)
-    const greetings: Greeting[] = []
-    const onFrame = (frame: Uint8Array) => void greetings.push(decodeGreeting(frame)!)
+    const messages: AgreementMessage[] = []
+    const onFrame = (frame: Uint8Array) => void messages.push(decodeAgreementMessage(frame)!)
     const data = new FrameStream(lanesOf(connection).data, 100, { onFrame, onEnd: () => {}, onDrain: () => {} })
-    return { connection, data, greetings }
+    return { connection, data, messages }
   }
   return { node, tcp, id: node.libp2p.peerId.toString(), connectTo, dial }
 }
 
 async function linkedRawPeer({ address, transport }: Awaited<ReturnType<typeof member>>) {
   const { node, id, dial } = await rawPeer()
-  const { connection, data, greetings } = await dial(address)
-  if (id < transport.self) data.send(encodeGreeting({ kind: 'demand', offer: 1 }))
-  await settle(() => greetings.length === 1, 'a greeting')
-  if (id > transport.self) data.send(encodeGreeting({ kind: 'accept', offer: greetings[0]!.offer }))
+  const { connection, data, messages } = await dial(address)
+  if (id < transport.self) data.send(encodeAgreementMessage({ kind: 'demand', offer: 1 }))
+  await settle(() => messages.length === 1, 'a message of the agreement')
+  if (id > transport.self) data.send(encodeAgreementMessage({ kind: 'accept', offer: messages[0]!.offer }))
   return { node, connection }
 }
 

@@ -51,7 +51,7 @@ export interface LinkHost {
 interface Candidate {
   readonly id: PeerId
   readonly connection: Connection
-  /** The greetings travel on this lane, before any frame. */
+  /** The messages of the agreement travel on this lane, before any frame. */
   readonly data: FrameStream
   readonly timer: NodeJS.Timeout
   /** The number of the offer, once this member has made it. */
@@ -73,7 +73,7 @@ interface Link {
 
 const LANES: readonly Lane[] = ['data', 'bulk']
 const CLOSE_MS_MAX = 500
-const TOO_SLOW = 'no greeting in time'
+const TOO_SLOW = 'no agreement in time'
 
 /** The most addresses that are remembered for a link. A peer is rarely dialled by more than a few names. */
 const ADDRESSES_MAX = 8
@@ -118,8 +118,8 @@ export class Libp2pLinks {
   add(connection: Connection): void {
     if (this.#host.stopped.aborted) return closeConnection(connection)
     const id = interned(connection.remotePeer.toString())
-    const data = new FrameStream(lanesOf(connection).data, GREETING_BYTES, {
-      onFrame: frame => this.#greeted(candidate, decodeGreeting(frame)),
+    const data = new FrameStream(lanesOf(connection).data, AGREEMENT_MESSAGE_BYTES, {
+      onFrame: frame => this.#handleMessage(candidate, decodeAgreementMessage(frame)),
       onEnd: reason => this.#fail(candidate, reason),
       onDrain: () => {}
     })
@@ -162,28 +162,28 @@ export class Libp2pLinks {
     const [next] = this.#candidatesOf(id)
     if (id < this.#host.self || next === undefined || next.offer !== undefined) return
     next.offer = ++this.#offerCount % 2 ** 32
-    greet(next, { kind: this.#hasLinkLike(next.connection) ? 'offer' : 'demand', offer: next.offer })
+    sendMessage(next, { kind: this.#hasLinkLike(next.connection) ? 'offer' : 'demand', offer: next.offer })
   }
 
-  #greeted(candidate: Candidate, greeting: Greeting | undefined): void {
+  #handleMessage(candidate: Candidate, message: AgreementMessage | undefined): void {
     const isOpen = this.#candidates.has(candidate.connection)
-    if (!isOpen || greeting === undefined || !this.#isInTurn(candidate, greeting))
-      return this.#fail(candidate, 'the greeting was not understood')
-    const { kind, offer } = greeting
+    if (!isOpen || message === undefined || !this.#isInTurn(candidate, message))
+      return this.#fail(candidate, 'the message of the agreement was not understood')
+    const { kind, offer } = message
     const isAnswer = kind === 'accept' || kind === 'refuse'
-    const isAccepted = isAnswer ? kind === 'accept' : this.#accepts(candidate, greeting)
-    if (!isAnswer) greet(candidate, { kind: isAccepted ? 'accept' : 'refuse', offer })
+    const isAccepted = isAnswer ? kind === 'accept' : this.#accepts(candidate, message)
+    if (!isAnswer) sendMessage(candidate, { kind: isAccepted ? 'accept' : 'refuse', offer })
     if (isAccepted) this.#up(candidate, offer)
     else closeConnection(candidate.connection)
     this.#decided(candidate, isAccepted ? 'the link has closed' : 'the peer has another link')
   }
 
   /** Only the member with the smaller id makes offers, and an answer names its offer. */
-  #isInTurn(candidate: Candidate, { kind, offer }: Greeting): boolean {
+  #isInTurn(candidate: Candidate, { kind, offer }: AgreementMessage): boolean {
     return kind === 'accept' || kind === 'refuse' ? offer === candidate.offer : candidate.id < this.#host.self
   }
 
-  #accepts({ id, connection }: Candidate, { kind, offer }: Greeting): boolean {
+  #accepts({ id, connection }: Candidate, { kind, offer }: AgreementMessage): boolean {
     const isLate = offer < (this.#links.get(id)?.offer ?? 0)
     return !isLate && (kind === 'demand' || !this.#hasLinkLike(connection))
   }
@@ -227,7 +227,7 @@ export class Libp2pLinks {
         })
     })
     data.setEvents(eventsOf('data'), FRAME_BYTES_MAX)
-    // A frame that has overtaken the greeting has waited in its lane.
+    // A frame that has overtaken the agreement has waited in its lane.
     const bulk = new FrameStream(lanesOf(connection).bulk, FRAME_BYTES_MAX, eventsOf('bulk'))
     const link: Link = { id, connection, lanes: { data, bulk }, offer, addresses: new Set(), isReported: false }
     this.#links.set(id, link)
@@ -257,9 +257,9 @@ function decisionOf(candidate: Candidate): Promise<string> {
   })
 }
 
-function greet({ data }: Candidate, greeting: Greeting): void {
-  // A lane that takes no greeting is closing, and reports that by an event.
-  data.send(encodeGreeting(greeting))
+function sendMessage({ data }: Candidate, message: AgreementMessage): void {
+  // A lane that takes no message is closing, and reports that by an event.
+  data.send(encodeAgreementMessage(message))
 }
 
 /**
@@ -287,24 +287,24 @@ function closeConnection(connection: Connection): void {
 }
 
 /** A message by which two members agree on a link: a byte for the version, one for the kind, and the number of the offer. */
-export interface Greeting {
+export interface AgreementMessage {
   readonly kind: (typeof KINDS)[number]
   readonly offer: number
 }
 
 const KINDS = ['offer', 'demand', 'accept', 'refuse'] as const
 const VERSION = 1
-const GREETING_BYTES = 6
+const AGREEMENT_MESSAGE_BYTES = 6
 
-export function encodeGreeting({ kind, offer }: Greeting): Uint8Array {
+export function encodeAgreementMessage({ kind, offer }: AgreementMessage): Uint8Array {
   const bytes = Buffer.from([VERSION, KINDS.indexOf(kind), 0, 0, 0, 0])
   bytes.writeUInt32BE(offer, 2)
   return bytes
 }
 
-/** Returns undefined for anything else, also for a greeting of another version. There is no other version yet. */
-export function decodeGreeting(frame: Uint8Array): Greeting | undefined {
-  if (frame.byteLength !== GREETING_BYTES) return undefined
+/** Returns undefined for anything else, also for a message of another version. There is no other version yet. */
+export function decodeAgreementMessage(frame: Uint8Array): AgreementMessage | undefined {
+  if (frame.byteLength !== AGREEMENT_MESSAGE_BYTES) return undefined
   const bytes = Buffer.from(frame.buffer, frame.byteOffset, frame.byteLength)
   const kind = KINDS[bytes.readUInt8(1)]
   return bytes.readUInt8(0) === VERSION && kind !== undefined ? { kind, offer: bytes.readUInt32BE(2) } : undefined

@@ -132,14 +132,14 @@ describe('the fuzzer finds', () => {
     expect(await messageOfFailure({ ...frame, read })).toMatch(/NaN was accepted/)
   })
 
-  it('a greeting decoder that ignores a byte', async () => {
-    const greeting = decoderOf('greeting')
+  it('a decoder of agreement messages that ignores a byte', async () => {
+    const decoder = decoderOf('agreement message')
     const read = (input: Uint8Array): unknown => {
       const copy = input.slice()
       if (copy.length > 0) copy[0] = 1
-      return greeting.read(copy)
+      return decoder.read(copy)
     }
-    expect(await messageOfFailure({ ...greeting, read })).toMatch(/encoded differently/)
+    expect(await messageOfFailure({ ...decoder, read })).toMatch(/encoded differently/)
   })
 
   it('a stream reader that loses a byte of a long piece', async () => {
