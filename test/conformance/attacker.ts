@@ -1,7 +1,13 @@
 /** The means of an attacker who has overheard a greeting, and lacks the secret. Sockets close when the test ends. */
 import { once } from 'node:events'
 import { connect, type Socket } from 'node:net'
-import { connect as connectTls, createSecureContext, type SecureContextOptions, TLSSocket } from 'node:tls'
+import {
+  type ConnectionOptions,
+  connect as connectTls,
+  createSecureContext,
+  type SecureContextOptions,
+  TLSSocket
+} from 'node:tls'
 import { onTestFinished } from 'vitest'
 import { newCertificate } from '../../lib/adapters/libp2p/certificate.ts'
 import { GREETING_BYTES, greetingWith } from '../../lib/adapters/libp2p/handshake.ts'
@@ -53,7 +59,7 @@ export async function echoGreeting(raw: Socket, after = ''): Promise<void> {
   raw.write(Buffer.concat([await read(raw, GREETING_BYTES), Buffer.from(after)]))
 }
 
-export async function tlsDialer(raw: Socket, options: SecureContextOptions = {}): Promise<TLSSocket> {
+export async function tlsDialer(raw: Socket, options: ConnectionOptions = {}): Promise<TLSSocket> {
   const socket = quiet(connectTls({ socket: raw, rejectUnauthorized: false, ...options }))
   await step(socket, 'secureConnect')
   return socket

@@ -24,7 +24,9 @@ import { StreamSocket } from '../../lib/adapters/libp2p/stream-socket.ts'
 import { Tcp } from '../../lib/adapters/libp2p/tcp.ts'
 import { libp2pAdapters } from '../../lib/adapters/libp2p/transport.ts'
 import { meshKeys } from '../../lib/adapters/mesh-keys.ts'
+import { parseAddress } from '../../lib/base/ports/address.ts'
 import { type Address, ConnectTimeout, DIAL_STEP_MS_MAX, type LinkEvents } from '../../lib/base/ports/transport.ts'
+import * as attacker from './attacker.ts'
 import { freezingProxy } from './freezing-proxy.ts'
 import { freeAddress, throwingLog } from './libp2p-world.ts'
 import { listenOnLoopback } from './loopback.ts'
@@ -485,6 +487,19 @@ describe('unauthenticated peers', () => {
     const socket = connect(Number(port), host, () => socket.write('GET / HTTP/1.1\r\n\r\n'))
     await new Promise(resolve => socket.once('close', resolve).resume())
     expect(authFailures).toBe(0)
+  })
+
+  test('a replayed greeting is reported as a missing proof, and the dial of a member is not', async () => {
+    const a = await member()
+    const failures: string[] = []
+    Object.assign(a.events, { onAuthFailure: (host: string, failure: string) => failures.push(`${host} ${failure}`) })
+    await (await member()).transport.connect(a.address)
+    const replay = () => attacker.greet(parseAddress(a.address), KEYS)
+    await expect(attacker.tlsDialer(await replay(), { ecdhCurve: 'P-521' })).rejects.toThrow()
+    const abandoned = await attacker.tlsDialer(await replay())
+    abandoned.destroy()
+    await settle(() => failures.length >= 2, 'both replays are reported')
+    expect(failures).toEqual(['127.0.0.1 noProof', '127.0.0.1 noProof'])
   })
 
   test('a dial of an HTTP server says that the port is wrong', async () => {

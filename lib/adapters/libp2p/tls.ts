@@ -43,6 +43,7 @@ async function startTls(raw: Duplex, wrap: () => TLSSocket, event: string, timeo
   // a server of Node does not even get an `error`. So this needs a private event, and a test fails if it moves.
   socket.on('_tlsError', (error: Error) => socket.destroy(error))
   await step(socket, event, undefined, timeoutMs)
+  // A runtime may ignore an option of the context without an error, as Deno does with `ecdhCurve`.
   if (socket.getProtocol() !== 'TLSv1.3') throw new Error(`the peer speaks ${socket.getProtocol()}, and not TLSv1.3`)
   return socket
 }
@@ -57,6 +58,8 @@ function secureContext(): SecureContext {
     minVersion: 'TLSv1.3',
     // The second cipher serves machines without AES in the CPU.
     ciphers: 'TLS_AES_128_GCM_SHA256:TLS_CHACHA20_POLY1305_SHA256',
+    // The dialer chooses the group before it has proved anything, and P-521 costs several times as much as these.
+    ecdhCurve: 'X25519MLKEM768:X25519',
     // No certificate is trusted, so those of the system need not be loaded.
     ca: [],
     // A resumed session would show no certificate.

@@ -63,8 +63,14 @@ export interface LinkEvents {
   /** Bytes have come on the link: of a frame, of gossip, or of a link that it relays. A frame follows its bytes. */
   onBytes?(peer: PeerId, count: number): void
   /** `host` is the host from which the unauthenticated peer dialled. */
-  onAuthFailure?(host: string): void
+  onAuthFailure?(host: string, failure: AuthFailure): void
 }
+
+/**
+ * - `unknownKey`: the dialer has named no key of this mesh.
+ * - `noProof`: it has named one, and then not proved it. It has replayed a greeting, or lost its connection.
+ */
+export type AuthFailure = 'unknownKey' | 'noProof'
 
 /** The id that a peer proves when it connects. */
 export type PeerId = string

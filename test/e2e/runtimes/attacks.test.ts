@@ -141,6 +141,11 @@ describe.each([NODE, ...OTHER_RUNTIMES])('$name', ({ command }) => {
       await expect(attacker.tlsDialer(raw, { maxVersion: 'TLSv1.2' })).rejects.toThrow()
     })
 
+    it('refuses a dialer that offers only a costly key exchange group', async () => {
+      const raw = await attacker.greet(place, keys)
+      await expect(attacker.tlsDialer(raw, { ecdhCurve: 'P-521' })).rejects.toThrow()
+    })
+
     it('refuses a member that behaves as if it came by a socket file', async () => {
       await expect(dialMember(await attacker.open(place), member, 'socket file')).rejects.toThrow()
     })

@@ -77,6 +77,14 @@ function setup(region = '') {
   return { clock, transport, stats, server, links, said, warned }
 }
 
+it('counts each failed handshake, and warns only of a dialer with another key', () => {
+  const { links, stats, warned } = setup()
+  links.onAuthFailure('10.0.0.1', 'noProof')
+  links.onAuthFailure('10.0.0.2', 'unknownKey')
+  expect(stats.authFailuresTotal).toBe(2)
+  expect(warned).toEqual([expect.stringContaining('10.0.0.2')])
+})
+
 describe('a link', () => {
   it('is a peer once its hello was right, and not before', () => {
     const { links, said } = setup()
