@@ -20,14 +20,14 @@ async function startWithCarts(size: number, options: Omit<ClusterOptions, 'start
   return t
 }
 
-/** Member 0 adds a desk to each cart, one every 5 ms. Resolves with 'ok' or the code of the error for each. */
+/** Member 0 adds a desk to each cart, one every 5 ms. Resolves with 'ok', 'unknown' or the code of the error for each. */
 function addDesks(t: Cluster): Promise<string[]> {
   const addDesk = async (key: string, i: number): Promise<string> => {
     await t.sleep(5 * i)
     const update = carts(t, 0).update(key, cart => [...(cart ?? []), 'desk'])
     return update.then(
       () => 'ok',
-      error => error.code
+      error => error.outcome ?? error.code
     )
   }
   return Promise.all(KEYS.map(addDesk))
@@ -57,9 +57,29 @@ it.each([
   t.heal()
   const outcomes = await t.until(updates)
   await t.run('10s')
-  const expected = outcomes.map(outcome => (outcome === 'ok' ? ['lamp', 'desk'] : ['lamp']))
-  expect(await t.until(carts(t, 4).getMany(KEYS))).toEqual(expected)
-  expect(outcomes.filter(outcome => outcome !== 'ok' && outcome !== 'ERR_MESH_UNAVAILABLE')).toEqual([])
+  const expected: Record<string, unknown> = {
+    ok: ['lamp', 'desk'],
+    ERR_MESH_UNAVAILABLE: ['lamp'],
+    // The update was in flight when its link closed.
+    unknown: expect.toBeOneOf([['lamp'], ['lamp', 'desk']])
+  }
+  expect(Object.keys(expected)).toEqual(expect.arrayContaining(outcomes))
+  expect(await t.until(carts(t, 4).getMany(KEYS))).toEqual(outcomes.map(outcome => expected[outcome]))
+})
+
+it('a member takes no peer for exited if its proxy closes busy links one after the other', async () => {
+  const t = await startWithCarts(5, { seed: 1455 })
+  const readAbsentKeys = async (index: number): Promise<void> => {
+    for (const key of KEYS) {
+      void carts(t, index).get(`absent-${key}`)
+      await t.sleep(0.5)
+    }
+  }
+  for (let index = 0; index < 5; index++) void readAbsentKeys(index)
+  stopProxy(t, [0], [1, 2, 3, 4])
+  await t.run('5s')
+  const { quorum } = t.partsOf(0).membership
+  expect(t.meshes.filter(({ id }) => quorum.hasExited(id))).toEqual([])
 })
 
 it('the survivor of a crash in a mesh of two refuses no update, and waits for no timeout', async () => {
