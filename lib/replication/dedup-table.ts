@@ -18,7 +18,8 @@
  *      drops the id. B becomes primary, and learns from A that 7 is closed. When 7 reaches B, it is refused.
  *
  * A write is applied and recorded in one turn, so no other message can come in between. Its id is replicated with its
- * record and never separately, so a member that has a value also knows the writes that it contains.
+ * record, so a member that has a value also knows the writes that it contains. The exception is a write whose record a
+ * clear has removed. Its result is the clear, so the id goes to the next primary together with that.
  */
 import { BlockMap } from '../base/block-map.ts'
 import { NO_BYTES } from '../base/bytes.ts'
@@ -26,7 +27,7 @@ import { FRAME_BYTES_MAX } from '../base/ports/transport.ts'
 import { PARTITIONS } from '../cluster/placement/hash.ts'
 import { LOGGED_WRITE_BYTES } from '../cluster/rpc/frame.ts'
 import type { ChangeResult, MessageOf, WriteId } from '../cluster/rpc/messages.ts'
-import { type LoggedWrite, WRITES_MAX } from '../cluster/rpc/partition-messages.ts'
+import { CLEARED_WRITES_MAX, type LoggedWrite, WRITES_MAX } from '../cluster/rpc/partition-messages.ts'
 
 /**
  * Memory limit for large replies, since one slow write retains all later replies of its caller. Beyond it, the oldest
@@ -35,6 +36,9 @@ import { type LoggedWrite, WRITES_MAX } from '../cluster/rpc/partition-messages.
 const LARGE_REPLIES_BYTES_MAX = 32 * 1024 ** 2
 const LARGE_REPLY_BYTES = LARGE_REPLIES_BYTES_MAX / WRITES_MAX
 const SWEEP_EVERY_MS = 10_000
+
+/** Stands for the record of a cleared write that another member has reported. No change has the position 0. */
+const CLEARED = { namespace: '', key: '', position: 0 } as const
 
 const EXPIRED = { type: 'writeExpired' } as const
 
@@ -173,6 +177,31 @@ export class DedupTable {
     return found.reverse()
   }
 
+  /** The writes in these partitions whose records a clear has removed. Large replies lose their payload. */
+  clearedWrites(
+    partitions: readonly number[],
+    isCleared: (record: WrittenRecord, stamp: number) => boolean
+  ): ClearedWrite[] {
+    const found: ClearedWrite[] = []
+    for (const partition of partitions)
+      for (let entry = this.#latest[partition]; entry !== undefined; entry = entry.earlier) {
+        const { id, reply, record } = entry
+        if (!hasChangedKey(reply) || reply.type === 'touched') continue
+        if (record.position !== CLEARED.position && !isCleared(record, reply.stamp)) continue
+        found.push({
+          partition,
+          write: { id, reply: bytesIn(reply) > LARGE_REPLY_BYTES ? withoutBytes(reply) : reply }
+        })
+      }
+    return found.slice(0, CLEARED_WRITES_MAX)
+  }
+
+  /** A write that is known already keeps its record, with which it is replicated to the backups. */
+  rememberCleared({ partition, write }: ClearedWrite, nowMs: number): void {
+    if (partition >= PARTITIONS || this.replyTo(write.id, nowMs) !== undefined) return
+    this.rememberReplicated(write, nowMs, { ...CLEARED, partition }, CLEARED.position)
+  }
+
   /** Forgets the writes after this position. The log was truncated there, so their retries must be applied again. */
   cut(partition: number, position: number): void {
     for (let entry = this.#latest[partition]; entry !== undefined; entry = entry.earlier)
@@ -260,6 +289,8 @@ function ownReply(reply: LoggedWrite['reply']): LoggedWrite['reply'] {
   return reply.type === 'applied' ? { ...reply, reply: Buffer.from(reply.reply) } : reply
 }
 
+type ClearedWrite = MessageOf<'states'>['clearedWrites'][number]
+export type WritesWithoutEntries = Pick<MessageOf<'states'>, 'writers' | 'clearedWrites'>
 export type OpenFrom = MessageOf<'states'>['writers'][number]
 
 /**

@@ -3,6 +3,8 @@
  * member only when that is 0.
  */
 import { expect, it } from 'vitest'
+import { encodeKey } from '../../../lib/base/codec/keys.ts'
+import { namespaceOf } from '../../../lib/cluster/topology/cache-definition.ts'
 import type { MeshOptions } from '../../../lib/index.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { formed, keysOf, mesh, products, times, withProducts } from '../../support/scenario.ts'
@@ -52,6 +54,25 @@ it('a backup gets the partitions that it has given up when it has free memory ag
   t.crash(1)
   await t.run('1s')
   expect(await t.until(carts.size())).toBe(keys.length)
+})
+
+it('a backup requests a copy again that it has dropped because a change of that partition did not fit', async () => {
+  const t = await withProducts(2, 1, {}, { options: index => ({ memory: index === 0 ? '80kb' : '1mb' }) })
+  const partitionOf = (key: string): number =>
+    t.partsOf(1).topology.partitionOf(namespaceOf('products', 1), encodeKey(key, 'products'))
+  const [oldest, ...others] = keysOf(t, 1, 20) as [string, ...string[]]
+  const neighbour = times(50_000, i => `n${i}`).find(key => partitionOf(key) === partitionOf(oldest)) as string
+  const fillers = others.filter(key => partitionOf(key) !== partitionOf(oldest)).slice(0, 6)
+  const cache = products(t, 1)
+  await t.until(cache.set(oldest, 'x'))
+  for (const key of fillers) await t.until(cache.set(key, 'x'.repeat(10_000), { ttl: '2s' }))
+  await t.until(cache.set(neighbour, 'x'.repeat(25_000), { backupAcks: 0 }))
+  await t.run('100ms')
+  expect(mesh(t, 0).stats().records).toBe(fillers.length)
+  await t.run('8s')
+  t.crash(1)
+  await t.run('1s')
+  expect(await t.until(products(t, 0).size())).toBe(2)
 })
 
 it.each([2, 4])(

@@ -65,6 +65,9 @@ test('a page that arrives after its fetch was restarted is ignored', () => {
       clock,
       client: fake<RpcClient>({ transfer: (_peer, _request, onEnd) => void inFlight.push(onEnd) }),
       stats: new Stats(),
+      meshClock: fake({}),
+      dedupTable: fake({}),
+      sentTombstones: fake({ merge: () => {} }),
       rateLimiter: new RateLimiter(clock, 1e9),
       hasCallers: () => true
     })
@@ -80,7 +83,15 @@ test('a page that arrives after its fetch was restarted is ignored', () => {
   logFetcher.fetch(partition, 'peer', GAP)
   logFetcher.fetch(partition, 'peer', GAP)
 
-  const page = { entries: [], isComplete: true, purged: NOTHING_PURGED, digests: undefined, writers: [] }
+  const page = {
+    entries: [],
+    isComplete: true,
+    purged: NOTHING_PURGED,
+    digests: undefined,
+    writers: [],
+    clearedWrites: [],
+    tombstones: []
+  }
   const [outdated, current] = inFlight
   outdated?.({ type: 'fetched', ...page })
   expect(fetched).not.toHaveBeenCalled()

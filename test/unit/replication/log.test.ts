@@ -50,7 +50,9 @@ test('a member drops exactly the records that another log no longer has, however
     isComplete: true,
     purged: { position: 0, caches: [], stamp: RECORDS, backups: 1 },
     digests,
-    writers: []
+    writers: [],
+    clearedWrites: [],
+    tombstones: []
   } as const
   const frame = new FrameBuilder()
   frame.add(0, message)
