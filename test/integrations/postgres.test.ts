@@ -198,7 +198,7 @@ describe('a cache that follows a table', () => {
     ['disabled', 'ALTER TABLE products DISABLE TRIGGER USER', 'ALTER TABLE products ENABLE TRIGGER USER'],
     ['partly disabled', 'ALTER TABLE products DISABLE TRIGGER cachemesh_capture', setupSql(['products'])],
     ['dropped', 'DROP SCHEMA cachemesh CASCADE', setupSql(['products'])]
-  ])('is cleared if the triggers were %s for a while', async (_, before, after) => {
+  ])('is cleared if the triggers were %s for a while', { tags: ['long'] }, async (_, before, after) => {
     await followed()
     await products.get('lamp')
     await database.exec(`${before}; UPDATE products SET name = 'Bright lamp' WHERE id = 'lamp'; ${after}`)
@@ -244,7 +244,7 @@ describe('a table is followed', () => {
     expect(found.map(({ source }) => source)).toEqual(asked.map(table => `public.${table}`))
   })
 
-  it('in two databases with the same tables and caches, each from a place of its own', async () => {
+  it('in two databases with the same tables and caches, each from a place of its own', { tags: ['long'] }, async () => {
     await setUp(['products'])
     for (const name of ['east', 'west'])
       await followPostgres(mesh, { name, connect: () => database, tables: { products } })

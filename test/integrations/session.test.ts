@@ -265,7 +265,9 @@ describe('sessionStore', () => {
     expect(await call(t, done => second.get('a', done))).toBeUndefined()
   })
 
-  it('keeps a logout in a split, if @fastify/session has only moved the expiry on the other side', async () => {
+  it('keeps a logout in a split, if @fastify/session has only moved the expiry on the other side', {
+    tags: ['long']
+  }, async () => {
     const { t, stores } = await startStores(41)
     const [first, second] = stores as Two
     const ids = Array.from({ length: 20 }, (_, i) => `session-${i}`)

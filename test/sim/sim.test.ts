@@ -74,7 +74,7 @@ describe('the simulator', () => {
     expect((await runSeed(seed, { knobs })).violation).toBeUndefined()
   })
 
-  it('replays a seed event by event', async () => {
+  it('replays a seed event by event', { tags: ['long'] }, async () => {
     const first = await runSeed(1)
     const second = await runSeed(1)
     expect(second.traceHash).toBe(first.traceHash)

@@ -298,7 +298,7 @@ describe('a member that starts cut off, and meets the mesh later', () => {
     return t
   }
 
-  it('denies no key that the mesh has added, although its clock is ahead', async () => {
+  it('denies no key that the mesh has added, although its clock is ahead', { tags: ['long'] }, async () => {
     const t = await apart(first, 30_000)
     await t.until(products(t, 1).keyFilter.fill(['known']))
     await t.until(products(t, 0).keyFilter.add(second))

@@ -812,7 +812,7 @@ describe('a cache with write-through', () => {
     expect(await wrongValuesAfterChaos(seed)).toEqual([])
   })
 
-  it('would end with such values without fencing tokens', async () => {
+  it('would end with such values without fencing tokens', { tags: ['long'] }, async () => {
     const { close } = FencingTokens.prototype
     const spy = vi.spyOn(FencingTokens.prototype, 'close').mockImplementation(function (this: FencingTokens, ...args) {
       return close.apply(this, args) || true

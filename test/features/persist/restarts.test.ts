@@ -64,7 +64,9 @@ describe('after all processes were killed', () => {
     expect(await countOf(t, LARGE, keys)).toBe(2)
   })
 
-  it('all values are back, the changed ones with their last value, and deleted keys stay deleted', async () => {
+  it('all values are back, the changed ones with their last value, and deleted keys stay deleted', {
+    tags: ['long']
+  }, async () => {
     const t = await onDisks(5, 9400)
     await write(t, 'old')
     await write(t, 'new', KEYS.slice(0, 50))
@@ -206,7 +208,7 @@ describe('after all processes were killed', () => {
     expect(await countOf(t, 'value')).toBe(KEYS.length)
   })
 
-  it('no key is loaded that another process is about to bring', async () => {
+  it('no key is loaded that another process is about to bring', { tags: ['long'] }, async () => {
     const loaded: string[] = []
     const load = async (key: string): Promise<string> => `${loaded.push(key)}`
     const t = await onDisks(4, 9403, { load })
@@ -397,7 +399,7 @@ describe('after all processes were killed', () => {
     expect(await countOf(t, 'x'.repeat(2_000))).toSatisfy((count: number) => count > 80 && count < 113)
   })
 
-  it('a full member has all its values again', async () => {
+  it('a full member has all its values again', { tags: ['long'] }, async () => {
     const t = await onDisks(1, 9407, {}, { memory: '2mb' })
     const keys = times(3_000, i => `key-${i}`)
     for (let from = 0; from < keys.length; from += 500) {
@@ -412,7 +414,7 @@ describe('after all processes were killed', () => {
   })
 })
 
-it('a process finds all values after all have left in turn', async () => {
+it('a process finds all values after all have left in turn', { tags: ['long'] }, async () => {
   const t = await onDisks(3, 9410)
   await write(t, 'value')
   for (const index of [1, 2, 0]) {
@@ -503,7 +505,7 @@ it.each([9456, 9458, 9461])(
   }
 )
 
-it('no process evicts while all leave and one of them has a slow update', async () => {
+it('no process evicts while all leave and one of them has a slow update', { tags: ['long'] }, async () => {
   const t = await onDisks(4, 9456, {}, { memory: '2mb' })
   await write(
     t,
@@ -608,13 +610,13 @@ describe('the last member', () => {
     ['waits for others', '1m', {}],
     ['reads its files slowly', '6m', { diskMs: 1_000 }],
     ['has old files, also with a short deadline', '6m', { timeout: '5s' }]
-  ] as const)('hands its records to a successor that %s', async (_, filesAge, options) => {
+  ] as const)('hands its records to a successor that %s', { tags: ['long'] }, async (_, filesAge, options) => {
     const { t } = await replaceLast(filesAge, options)
     await t.run('20s')
     expect(await countOf(t, 'new')).toBe(KEYS.length)
   })
 
-  it('may block while it hands over, and its successor serves no old values', async () => {
+  it('may block while it hands over, and its successor serves no old values', { tags: ['long'] }, async () => {
     const { t } = await replaceLast('1m', { runMs: 0 })
     await expectNothingOldDuringBlock(t)
   })
@@ -692,7 +694,7 @@ it('orphaned files bring no deleted value back after a rolling deploy, even into
   expect(await countOf(t, 'old')).toBe(0)
 })
 
-it('an empty partition keeps two backups of its deletes, if the values had two', async () => {
+it('an empty partition keeps two backups of its deletes, if the values had two', { tags: ['long'] }, async () => {
   const t = await onDisks(4, 9484, { backups: 2 }, { tombstoneTtl: '20s' })
   await write(t, 'old')
   await t.until(mesh(t, 3).leave())
@@ -1185,7 +1187,9 @@ describe('a disk', () => {
     expect([await countOf(t, 'value'), await countOf(t, LARGE, NEIGHBOURS)]).toEqual([KEYS.length, NEIGHBOURS.length])
   })
 
-  it('has few frames after a long idle time, and a start does not sweep the store for each of them', async () => {
+  it('has few frames after a long idle time, and a start does not sweep the store for each of them', {
+    tags: ['long']
+  }, async () => {
     const t = await onDisks(1, 9429)
     // With so much waste, minutes do what takes hours otherwise.
     for (let i = 0; i < 9; i++) {
@@ -1285,7 +1289,9 @@ it.each([1, 2])(
   }
 )
 
-it('values without backups that are older than an invalidated one are back after each restart', async () => {
+it('values without backups that are older than an invalidated one are back after each restart', {
+  tags: ['long']
+}, async () => {
   const t = await withProducts(4, 2, { backups: 0 }, { options: { persist: 'cache' }, newIds: true })
   const pairs = times(16, partition => keysOfOnePartition('sim', 'products', 2, partition) as [string, string])
   const kept = pairs.map(([key]) => key)

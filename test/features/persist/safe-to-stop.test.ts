@@ -21,7 +21,7 @@ function mayStop(t: Cluster, index: number): boolean {
   return ready.ok && safeToStop.ok
 }
 
-it('a rolling restart of two members waits until the first one has its copies again', async () => {
+it('a rolling restart of two members waits until the first one has its copies again', { tags: ['long'] }, async () => {
   const t = await filled(2, 1)
   t.crash(1)
   await t.run('1s')
@@ -42,7 +42,9 @@ it('a member that is cut off counts as alone only after a minute', async () => {
   expect(mayStop(t, 0)).toBe(true)
 })
 
-it('a member that has brought the only copy back may not stop until the primary has it', async () => {
+it('a member that has brought the only copy back may not stop until the primary has it', {
+  tags: ['long']
+}, async () => {
   const t = await filled(4, 1)
   const all = [...t.meshes.keys()]
   for (const index of all) t.crash(index)

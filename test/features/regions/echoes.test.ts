@@ -3,7 +3,7 @@ import { expect, it } from 'vitest'
 import type { Cluster } from '../../../lib/testing.ts'
 import { formed, products, times } from '../../support/scenario.ts'
 
-it('later values stay although near caches spread the tombstones by gossip', async () => {
+it('later values stay although near caches spread the tombstones by gossip', { tags: ['long'] }, async () => {
   const t = await formed(6, {
     seed: 1,
     faults: { betweenRegionsMs: 40 },

@@ -151,7 +151,9 @@ describe('a restart from the files during a cut', () => {
     expect(await read(US, 'rows')).toEqual(KEYS.map(() => 2))
   })
 
-  it('drops a row from the files that was loaded after the change, before its cache is declared', async () => {
+  it('drops a row from the files that was loaded after the change, before its cache is declared', {
+    tags: ['long']
+  }, async () => {
     const { t, origin, cache, read, end, start } = await twoRegions(6)
     t.cut(EU, US)
     await t.until(cache(EU, 'rows').deleteMany(KEYS))

@@ -109,7 +109,9 @@ it('gives its thread the time that the values there need to move', async () => {
   expect(leave).toHaveBeenCalledWith({ deadlineMs: expect.closeTo(16_000), extraMs: 9_000 })
 })
 
-it('leaves its thread the whole deadline if only a newcomer can take the keys, even while a load is slow', async () => {
+it('leaves its thread the whole deadline if only a newcomer can take the keys, even while a load is slow', {
+  tags: ['long']
+}, async () => {
   const t = await formed(2, { seed: 10, options: () => ({ transferRate: '1mb' }) })
   await t.until(mesh(t, 1).leave())
   const member = await application(t, () => [THREAD_ADDRESS])

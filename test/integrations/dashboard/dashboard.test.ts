@@ -139,7 +139,7 @@ describe('an action', () => {
 })
 
 describe('live events', () => {
-  it('come from one sampler for all viewers, which stops with the last one', async () => {
+  it('come from one sampler for all viewers, which stops with the last one', { tags: ['long'] }, async () => {
     const address = await page()
     const askedBefore = mesh.asked
     const stop = new AbortController()
@@ -215,7 +215,7 @@ describe('live events', () => {
     expect((await fetch(address, { headers: { 'sec-fetch-site': 'same-origin' } })).status).toBe(200)
   })
 
-  it('do not keep a server from closing', async () => {
+  it('do not keep a server from closing', { tags: ['long'] }, async () => {
     const address = await page()
     const viewer = await fetch(`${address}/cachemesh/events`)
     const closed = new Promise(resolve => servers.at(-1)?.close(resolve))

@@ -45,7 +45,7 @@ it('a burst of another process makes no long turn, and no endless queue, and its
   expect(counts.heard + counts.dropped).toBe(BURST)
 })
 
-it('a publisher of this server waits, and loses nothing', async () => {
+it('a publisher of this server waits, and loses nothing', { tags: ['long'] }, async () => {
   const { counts, channels } = slowServer()
   for (let i = 0; i < BURST; i++) await channels.publish(MESSAGE)
   expect(counts.dropped).toBe(0)

@@ -12,7 +12,7 @@ function stopTimers(): void {
   onTestFinished(() => void vi.useRealTimers())
 }
 
-it('few large reads of several keys run at a time, and refused ones block no others', async () => {
+it('few large reads of several keys run at a time, and refused ones block no others', { tags: ['long'] }, async () => {
   const mesh = await createMesh({ name: 'large-reads', listen: false, log: false })
   onTestFinished(async () => void (await mesh.leave()))
   const cache = mesh.cache<unknown, StoredKey>('redis', SERVER_CACHE)

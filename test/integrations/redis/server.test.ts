@@ -398,7 +398,7 @@ describe('the server', () => {
     expect(await client.incr('deployed')).toBe(2)
   })
 
-  it('begins no command while it closes, and cuts off a client that stays', async () => {
+  it('begins no command while it closes, and cuts off a client that stays', { tags: ['long'] }, async () => {
     const own = await opened({ path: join(folder, 'stays.sock') })
     const socket = connect({ path: own.address, allowHalfOpen: true })
     onTestFinished(() => void socket.destroy())

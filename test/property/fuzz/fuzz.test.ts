@@ -20,7 +20,7 @@ import { CAMPAIGNS, type Campaign, fuzz, replay } from './run.ts'
 const MESSAGES_OF_A_KIND = 100
 
 describe('hostile inputs', () => {
-  it.each(CAMPAIGNS)('cause no failure in the campaign "$name"', async campaign => {
+  it.each(CAMPAIGNS)('cause no failure in the campaign "$name"', { tags: ['long'] }, async campaign => {
     const { accepted, refused } = await expectNoFailure(campaign, 'vitest', 10_000)
     // A decoder is tested only if it gets both valid and invalid inputs. With another seed, a small campaign may have none.
     expect(Math.min(accepted, refused)).toBeGreaterThan((accepted + refused) / 50)
@@ -120,7 +120,7 @@ describe('the fuzzer finds', () => {
     expect(await messageOfFailure(decoderOf('frame'))).toBe('planted')
   })
 
-  it('a frame decoder that accepts NaN', async () => {
+  it('a frame decoder that accepts NaN', { tags: ['long'] }, async () => {
     const frame = decoderOf('frame')
     const read = (input: Uint8Array): unknown => {
       const decoded = readFrame(input)
@@ -132,7 +132,7 @@ describe('the fuzzer finds', () => {
     expect(await messageOfFailure({ ...frame, read })).toMatch(/NaN was accepted/)
   })
 
-  it('a decoder of agreement messages that ignores a byte', async () => {
+  it('a decoder of agreement messages that ignores a byte', { tags: ['long'] }, async () => {
     const decoder = decoderOf('agreement message')
     const read = (input: Uint8Array): unknown => {
       const copy = input.slice()
@@ -150,7 +150,7 @@ describe('the fuzzer finds', () => {
     expect(await messageOfFailure(decoderOf('stream'))).not.toBe('nothing')
   })
 
-  it('a Memcached server that skips a refused value only if all of it is here', async () => {
+  it('a Memcached server that skips a refused value only if all of it is here', { tags: ['long'] }, async () => {
     vi.spyOn(Input.prototype, 'skip').mockImplementation(Input.prototype.block)
     expect(await messageOfFailure(decoderOf('memcached'))).toMatch(/another division/)
   })
@@ -175,13 +175,13 @@ describe('the fuzzer finds', () => {
     expect(await messageOfFailure(decoderOf('compressed'))).toMatch(/bytes were allocated for/)
   })
 
-  it('a value decoder that returns a view of the input', async () => {
+  it('a value decoder that returns a view of the input', { tags: ['long'] }, async () => {
     const value = decoderOf('value')
     const read = (input: Uint8Array): unknown => (input[0] === 4 ? input.subarray(1) : value.read(input))
     expect(await messageOfFailure({ ...value, read })).toMatch(/shares its memory/)
   })
 
-  it('a key decoder that accepts a second string for the same key', async () => {
+  it('a key decoder that accepts a second string for the same key', { tags: ['long'] }, async () => {
     const key = decoderOf('key')
     const read = (input: Uint8Array): unknown => {
       const text = Buffer.from(input).toString('utf16le')
@@ -190,7 +190,7 @@ describe('the fuzzer finds', () => {
     expect(await messageOfFailure({ ...key, read })).not.toBe('nothing')
   })
 
-  it('a failure decoder that throws', async () => {
+  it('a failure decoder that throws', { tags: ['long'] }, async () => {
     const failure = decoderOf('failure')
     const read = (input: Uint8Array): unknown => JSON.parse(Buffer.from(input).toString('utf16le'))
     expect(await messageOfFailure({ ...failure, read })).not.toBe('nothing')

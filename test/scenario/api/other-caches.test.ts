@@ -28,18 +28,22 @@ async function lostSessions(t: Cluster): Promise<number> {
 it.each([
   ['evicts', (t: Cluster) => writePages(t, 1_500)],
   ['is cleared', (t: Cluster) => writePages(t, 200).then(() => t.until(pages(t, 0).clear()))]
-])('values from one side of a split stay if another cache %s on the other side', async (_, happen) => {
-  const t = await formed(4, { seed: 9_200, start })
-  t.cut([0, 1], [2, 3])
-  await t.run('8s')
-  await t.until(sessions(t, 2).setMany(KEYS.map(key => [key, 1])))
-  await t.run('1s')
-  await happen(t)
-  await t.run('2s')
-  t.heal()
-  await t.run('10s')
-  expect(await lostSessions(t)).toBe(0)
-})
+])(
+  'values from one side of a split stay if another cache %s on the other side',
+  { tags: ['long'] },
+  async (_, happen) => {
+    const t = await formed(4, { seed: 9_200, start })
+    t.cut([0, 1], [2, 3])
+    await t.run('8s')
+    await t.until(sessions(t, 2).setMany(KEYS.map(key => [key, 1])))
+    await t.run('1s')
+    await happen(t)
+    await t.run('2s')
+    t.heal()
+    await t.run('10s')
+    expect(await lostSessions(t)).toBe(0)
+  }
+)
 
 it('a cache at its maxBytes leaves the backups of another one alone', async () => {
   // Member 0 is alone on its host, so it is the backup of all others.
@@ -76,7 +80,9 @@ it('a second backup that is cut off removes no values with one backup, although 
   expect(await t.until(sessions(t, 0).getMany(keys))).toEqual([...kept.map(() => 1), ...cleared.map(() => undefined)])
 })
 
-it('a full cache leaves the backups of another one alone while a process crashes again and again', async () => {
+it('a full cache leaves the backups of another one alone while a process crashes again and again', {
+  tags: ['long']
+}, async () => {
   const t = await formed(4, {
     seed: 9_210,
     newIds: true,

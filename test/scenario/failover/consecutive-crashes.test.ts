@@ -20,7 +20,9 @@ it('members that crash one after the other lose no values, because new backups g
   }
 })
 
-it('a backup that needs 100 ms for each batch keeps up with 5 MB a second, so a crash loses only the last writes', async () => {
+it('a backup that needs 100 ms for each batch keeps up with 5 MB a second, so a crash loses only the last writes', {
+  tags: ['long']
+}, async () => {
   const t = await formed(2, {
     seed: 9720,
     options: { memory: '256mb' },
@@ -39,7 +41,7 @@ it('a backup that needs 100 ms for each batch keeps up with 5 MB a second, so a 
   expect(await t.until(products(t, 1).size())).toBe(keys.length)
 })
 
-it('new backups get their copies while another process crashes again and again', async () => {
+it('new backups get their copies while another process crashes again and again', { tags: ['long'] }, async () => {
   const t = await formed(4, { seed: 8201, newIds: true, start: m => m.cache('products', { ttl: '1h' }) })
   await t.until(products(t, 0).setMany(KEYS.map(key => [key, 1])))
   t.crash(3)
@@ -56,7 +58,7 @@ it('new backups get their copies while another process crashes again and again',
   expect(await t.until(products(t, 0).size())).toBe(KEYS.length)
 })
 
-it('a member hands all records over while another process crashes again and again', async () => {
+it('a member hands all records over while another process crashes again and again', { tags: ['long'] }, async () => {
   const t = await formed(4, { seed: 8202, newIds: true, start: m => m.cache('products', { ttl: '1h' }) })
   await t.until(products(t, 0).setMany(KEYS.map(key => [key, 1])))
   t.crash(3)

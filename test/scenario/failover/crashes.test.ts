@@ -17,7 +17,7 @@ function slowOrigin(t: () => Cluster, ms: number): { load: () => Promise<string>
 }
 
 describe('a `getOrSet` caller that has the lease of a load', () => {
-  it('lets another caller load if it crashes, and all waiting callers get the value', async () => {
+  it('lets another caller load if it crashes, and all waiting callers get the value', { tags: ['long'] }, async () => {
     for (const atMs of [1, 3, 10, 100, 400, 900]) {
       const t: Cluster = await formed(4, { seed: 200, start: declareProducts })
       const { load, calls } = slowOrigin(() => t, 1_000)

@@ -103,7 +103,7 @@ it('a member that does not know yet that it is primary answers as a backup, befo
 })
 
 describe('a read whose primary stalls', () => {
-  it('is answered by a backup within 250 ms throughout the stall', async () => {
+  it('is answered by a backup within 250 ms throughout the stall', { tags: ['long'] }, async () => {
     const { t, key } = await meshWithBackups(311, [1, 2])
     // After these reads, both members know how fast the primary usually answers.
     for (const by of [3, 4]) for (const _ of times(20, i => i)) await t.until(products(t, by).get(key))

@@ -16,7 +16,7 @@ it('a member joins although the tombstones would fill more than a message', { ta
   expect(mesh(t, 1).stats().primaryPartitions).toBeGreaterThan(0)
 })
 
-it('a backup gets a large value right after a burst of invalidated tags', async () => {
+it('a backup gets a large value right after a burst of invalidated tags', { tags: ['long'] }, async () => {
   const t = await withProducts(2, 2, { maxValueBytes: '14mb' }, { options: { memory: '200mb' } })
   const cache = products<Buffer>(t, 0)
   const key = keyOf(t, 0)

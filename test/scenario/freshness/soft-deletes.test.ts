@@ -276,7 +276,7 @@ describe('a soft clear', () => {
     expect(missed).toEqual([])
   })
 
-  it('fails soon after its timeout while the records of a healed split come slowly', async () => {
+  it('fails soon after its timeout while the records of a healed split come slowly', { tags: ['long'] }, async () => {
     const t = await formed(2, { seed: 1150, options: { transferRate: '64kb' } })
     const cache = (by: number) => mesh(t, by).cache('pages', { ttl: '1h', staleIfError: '10m' })
     const own = cache(0)

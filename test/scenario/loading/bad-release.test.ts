@@ -209,7 +209,7 @@ describe('while the origin fails for everybody', () => {
     expect(await errorOf(t, products(t, RELEASED).get(key))).toMatchObject({ code: 'ERR_MESH_BACKOFF', member: id })
   })
 
-  it('each backoff allows two attempts, however many members read', async () => {
+  it('each backoff allows two attempts, however many members read', { tags: ['long'] }, async () => {
     const { t, calls } = await startOutage(12_313, { errorBackoff: '5s' })
     const key = keyOf(t, RELEASED)
     const untilMs = t.now + 19_000

@@ -84,7 +84,9 @@ describe('single flight', () => {
     expect(mesh(t, 0).stats().records).toBe(1)
   })
 
-  it('serves 400 callers in all members with one call if a long load runs under a lease', async () => {
+  it('serves 400 callers in all members with one call if a long load runs under a lease', {
+    tags: ['long']
+  }, async () => {
     let calls = 0
     const load = (): Promise<number> => {
       calls++

@@ -24,7 +24,9 @@ function keyPairs(): [string, string][] {
   return pairs
 }
 
-it('a newcomer without a link to a reader causes no load, because the previous primary has the values', async () => {
+it('a newcomer without a link to a reader causes no load, because the previous primary has the values', {
+  tags: ['long']
+}, async () => {
   let calls = 0
   const load = async (key: string): Promise<string> => {
     calls++

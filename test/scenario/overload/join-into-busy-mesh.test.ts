@@ -103,7 +103,7 @@ describe('a newcomer serves first', () => {
     expect(await join(t)).toBe(false)
   })
 
-  it('not if it replaces a member that is leaving', async () => {
+  it('not if it replaces a member that is leaving', { tags: ['long'] }, async () => {
     const { t } = await busyMesh({ seed: 1486, value: LARGE, options: { transferRate: '2mb' } })
     watch(t, mesh(t, FIRST_OLD).leave())
     expect(await join(t)).toBe(false)
@@ -117,7 +117,7 @@ describe('a newcomer serves first', () => {
     await expect(t.until(mesh(t, NEWCOMER).ready({ members: 2, timeout: '1s' }))).rejects.toThrow('do not agree yet')
   })
 
-  it('with `persist`', async () => {
+  it('with `persist`', { tags: ['long'] }, async () => {
     const { t } = await busyMesh({ seed: 1485, options: { persist: '/data' } })
     expect(await join(t)).toBe(true)
     expect(await msUntilKeys(t)).toBeLessThan(25_000)

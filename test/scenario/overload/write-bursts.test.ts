@@ -16,7 +16,7 @@ async function burst(seed: number, { isFrozen = false } = {}) {
   return { t, spare, writes: Promise.all(keys.map(key => products(t, 0).set(key, MEGABYTE))) }
 }
 
-it('20,000 changes of one key are made once each, in the order of their calls', async () => {
+it('20,000 changes of one key are made once each, in the order of their calls', { tags: ['long'] }, async () => {
   const t = await withProducts(2, 9300, {}, { options })
   const visits = mesh(t, 0).counter('visits', { ttl: '1h' })
   const counts = await t.until(Promise.all(times(20_000, () => visits.add('home', 1))))
@@ -57,7 +57,7 @@ it('writes that wait for a frozen backup leave their capacity to others', async 
   expect(await t.until(products(t, 0).set(spare, MEGABYTE, { backupAcks: 0, timeout: '500ms' }))).toBeDefined()
 })
 
-it('a write that the origin has already passes the waiting ones', async () => {
+it('a write that the origin has already passes the waiting ones', { tags: ['long'] }, async () => {
   let ended = 0
   const writer = (): void => {
     const others = mesh(t, 0).cache('others', { ttl: '1h' })

@@ -68,7 +68,7 @@ describe('the members of one machine', () => {
     return t
   }
 
-  it('lose no value if they crash one after the other', async () => {
+  it('lose no value if they crash one after the other', { tags: ['long'] }, async () => {
     const t = await filled(8410)
     for (const index of RIGHT) {
       t.crash(index)
@@ -78,7 +78,9 @@ describe('the members of one machine', () => {
     expect(await t.until(products(t, 0).size())).toBe(COUNT)
   })
 
-  it('give up their partitions together if all of them leave, so that none becomes a replica of everything', async () => {
+  it('give up their partitions together if all of them leave, so that none becomes a replica of everything', {
+    tags: ['long']
+  }, async () => {
     const t = await filled(8411)
     for (const index of RIGHT) void mesh(t, index).leave({ timeout: index === 4 ? '1s' : '20s' })
     await t.run('700ms')

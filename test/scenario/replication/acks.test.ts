@@ -221,7 +221,7 @@ describe('waitForBackups', () => {
     expect(await t.until(products(t, 0).waitForBackups())).toEqual({ acked: 2 })
   })
 
-  it('does not fail if a later call is confirmed first, and the primary then leaves', async () => {
+  it('does not fail if a later call is confirmed first, and the primary then leaves', { tags: ['long'] }, async () => {
     const t = await startCluster(8236, 3)
     await t.until(products(t, 0).setMany(KEYS.map((key, i) => [key, i])))
     const left = watch(t, mesh(t, 1).leave())

@@ -63,7 +63,7 @@ function valuesOf(t: Cluster, key: string, members = times(t.meshes.length, i =>
 const countWithoutBackup = (t: Cluster): number => KEYS.filter(key => valuesOf(t, key).length === 1).length
 
 describe('loaded values', () => {
-  it('have no backup while their cache loads evicted values again', async () => {
+  it('have no backup while their cache loads evicted values again', { tags: ['long'] }, async () => {
     const { t, readAll } = await startMesh(13_201, {}, { options: CROWDED })
     await readAll(3)
     expect(countWithoutBackup(t)).toBeGreaterThan(KEYS.length / 4)
@@ -187,7 +187,9 @@ describe('a backup does not keep the old value of a key', () => {
 })
 
 describe('while a member hangs', () => {
-  it('the backup of a session answers a reader that has seen later rows in its partition', async () => {
+  it('the backup of a session answers a reader that has seen later rows in its partition', {
+    tags: ['long']
+  }, async () => {
     assumeLackOfMemory()
     assumeWorkingLoaders()
     const { t, rowsOf } = await startMesh(13_211)

@@ -21,7 +21,7 @@ describe('while a takeover waits for a frozen member, the successor', () => {
     return { t, stored: keys.slice(0, 50).filter(isServed), missing: keys.slice(50).filter(isServed) }
   }
 
-  it('answers the reads of stored keys', async () => {
+  it('answers the reads of stored keys', { tags: ['long'] }, async () => {
     const { t, stored } = await handOver(13_310)
     const reads = stored.map(key => watch(t, products(t, READER).getEntry(key, { from: 'primary' })))
     await t.run(30)
@@ -57,7 +57,7 @@ describe('the largest batch of a bulk copy', () => {
     return Math.max(...counts)
   }
 
-  it('is small while a member joins', async () => {
+  it('is small while a member joins', { tags: ['long'] }, async () => {
     const t = await withValues(13_320)
     const sent = spyOnMessages(t, 0)
     t.restart(3)

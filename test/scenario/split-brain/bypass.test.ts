@@ -111,7 +111,9 @@ describe.each([
   })
 })
 
-it('a near copy does not outlast the quorum, although its primary is on the same side and its lease is running', async () => {
+it('a near copy does not outlast the quorum, although its primary is on the same side and its lease is running', {
+  tags: ['long']
+}, async () => {
   const db = new Database()
   const t = await formed(5, { seed: 15_161, witness: true, start: member => declare(member, db) })
   const readers = [0, 1].map(index => {

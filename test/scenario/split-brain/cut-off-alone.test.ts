@@ -122,7 +122,9 @@ it('no update is refused after the crash of one member', async () => {
   expect(await refusedKeys(t, keys)).toEqual([])
 })
 
-it('updates are refused if two machines are lost at once, but only for keys that lost both replicas', async () => {
+it('updates are refused if two machines are lost at once, but only for keys that lost both replicas', {
+  tags: ['long']
+}, async () => {
   const t = await startWithLists(5, 1)
   const holders = rankedMembers(t)
   const keys = times(200, i => `new-${i}`)
@@ -551,7 +553,7 @@ it('stalled members load again if the others have changed the keys, and were the
   expect(await t.until(lists(t, 0).getMany(KEYS))).toEqual(KEYS.map(() => ['new']))
 })
 
-it('no member counts as left behind if all have stalled together', async () => {
+it('no member counts as left behind if all have stalled together', { tags: ['long'] }, async () => {
   const t = await withProducts(12, 1)
   await t.run('15s')
   const members = times(12, index => index)

@@ -103,7 +103,7 @@ describe('A and AAAA', () => {
     await expect(find(shop({ AAAA: failure('ESERVFAIL') }).source)).rejects.toThrow('query ESERVFAIL')
   })
 
-  it('are found along the search list, although the name servers drop AAAA questions', async () => {
+  it('are found along the search list, although the name servers drop AAAA questions', { tags: ['long'] }, async () => {
     const { system } = shop({ A: ['10.0.0.1'] })
     system.conf = 'search one two svc'
     const servers = system.nameServers()
