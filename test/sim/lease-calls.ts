@@ -98,7 +98,7 @@ export class LeaseCalls {
   blocked: number | undefined
   /**
    * Keys move under overload. The next primary may then get the retry of a write without knowing its id, because the
-   * value was cleared or the previous primary is late. That is a known limitation.
+   * previous primary is late. That is a known limitation. A clear no longer causes it, but is still excused here.
    */
   mayRepeatWrites = false
   /** The open calls of each process. */
