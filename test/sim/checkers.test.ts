@@ -19,6 +19,7 @@ import { allBackupsExist } from './checkers/replica-count.ts'
 import { replicasConverge } from './checkers/replicas-converge.ts'
 import { readsGoForward } from './checkers/sessions.ts'
 import { oneOriginCall } from './checkers/single-load.ts'
+import { Excuses } from './excuses.ts'
 import { Losses } from './losses.ts'
 
 const ROOMY = { pressure: false, longSplits: false, loss: false }
@@ -36,7 +37,8 @@ class FakeMesh {
     lastSeparatedMs: () => this.lastSeparatedMs,
     lastDisturbedMs: () => this.stableSinceMs,
     liveCount: () => 3,
-    losses: this.losses
+    losses: this.losses,
+    excuses: new Excuses()
   }
 
   at(ms: number): this {

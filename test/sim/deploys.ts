@@ -51,7 +51,6 @@ export interface DeployKnobs {
   readonly loads: boolean
   /** Tombstones expire within a round, and members forget the declarations of old versions as soon. */
   readonly shortTombstones: boolean
-  readonly newIds: boolean
   /** A fifth machine takes part now and then. */
   readonly spare: boolean
 }
@@ -110,7 +109,6 @@ class DeployHistory implements History {
       switchesPersist: often(),
       bulk: often(),
       loads: !often(),
-      newIds: often(),
       shortTombstones: !often(),
       spare: seed % 2 === 0,
       ...knobs
@@ -120,7 +118,7 @@ class DeployHistory implements History {
       seed,
       start: (mesh, index) => this.#declare(mesh, index),
       options: { persist: 'cache', ...(this.#knobs.shortTombstones && { tombstoneTtl: SHORT_TOMBSTONE_MS }) },
-      newIds: this.#knobs.newIds
+      newIds: true
     })
     this.#serving = new Set(this.#members)
   }

@@ -96,7 +96,7 @@ class RegionHistory implements History {
         mesh.on('ready', () => this.#declare(mesh))
       },
       options: index => ({ region: `r${regionOf(index)}`, tombstoneTtl: '20s', ...files }),
-      newIds: seed % 2 === 1,
+      newIds: true,
       faults: { betweenRegionsMs: this.#knobs.distanceMs, loss: this.#knobs.loss ? 0.01 : 0 }
     })
     this.#t = t

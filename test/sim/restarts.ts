@@ -109,7 +109,7 @@ class RestartHistory implements History {
         ...(filled && { memory: FILLED_MEMORY }),
         ...(emptiedBy && { tombstoneTtl: '30s' })
       },
-      newIds: seed % 2 === 1
+      newIds: true
     })
     this.#random = this.#t.random.fork('restarts')
     this.#disks = this.#t.random.fork('disks')

@@ -164,7 +164,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
 
   it('members that never declare anybody dead', async () => {
     plant(MemberTable.prototype, 'declareDead', () => {})
-    await expectFound(/^views converge/, { powerLoss: true, members: 4, hosts: 2, newIds: true })
+    await expectFound(/^views converge/, { powerLoss: true, members: 4, hosts: 2 })
   })
 
   it('a reply that never reaches its caller', async () => {
