@@ -5,7 +5,14 @@
 import { describe, expect, it } from 'vitest'
 import type { StoredRecord } from '../../lib/store/record.ts'
 import { ackedWritesSurvive } from './checkers/acked-writes.ts'
-import type { Checker, ClientCall, MeshHistory, OriginCall, StoredKey } from './checkers/checker.ts'
+import {
+  type Checker,
+  type ClientCall,
+  type MeshHistory,
+  type OriginCall,
+  type StoredKey,
+  Violation
+} from './checkers/checker.ts'
 import { copyingEnds } from './checkers/copying-ends.ts'
 import { deletesStay } from './checkers/deletes.ts'
 import { FreshReads, type Source } from './checkers/fresh-reads.ts'
@@ -19,10 +26,11 @@ import { allBackupsExist } from './checkers/replica-count.ts'
 import { replicasConverge } from './checkers/replicas-converge.ts'
 import { readsGoForward } from './checkers/sessions.ts'
 import { oneOriginCall } from './checkers/single-load.ts'
-import { Excuses } from './excuses.ts'
 import { Losses } from './losses.ts'
 
 const ROOMY = { pressure: false, longSplits: false, loss: false }
+/** `limitations.test.ts` covers these. */
+const NO_LIMITATIONS = { mayComeFromFiles: () => false, isPreviousPrimaryLate: () => false }
 
 /** A mesh whose faults a test decides. Time passes only with `at`. */
 class FakeMesh {
@@ -37,8 +45,7 @@ class FakeMesh {
     lastSeparatedMs: () => this.lastSeparatedMs,
     lastDisturbedMs: () => this.stableSinceMs,
     liveCount: () => 3,
-    losses: this.losses,
-    excuses: new Excuses()
+    losses: this.losses
   }
 
   at(ms: number): this {
@@ -265,7 +272,7 @@ describe('the checker of deletes', () => {
 describe('the checker of stale reads', () => {
   it('allows a near copy of another member to lag for one lease after keys have moved', () => {
     const mesh = new FakeMesh()
-    const checker = noStaleReads(mesh.history, { backups: 0, loss: false })
+    const checker = noStaleReads(mesh.history, NO_LIMITATIONS, { backups: 0, loss: false })
     mesh.at(5_000).loseMember()
     for (const wrote of [1, 2]) endCall(mesh.at(5_100 + 100 * wrote), checker, { kind: 'set', cache: 'plain', wrote })
     const read = (atMs: number, member: number, isNear: boolean) => (): void =>
@@ -372,6 +379,19 @@ describe('the checkers of stored records', () => {
     expect(() => judge({ a: record(1) })).toThrow(/^all backups exist/)
   })
 
+  it('allow the tombstone of an expired value to end earlier at some replicas, if tombstones expire', () => {
+    const tombstone = { ...record(1), kind: 'tombstone' } as const
+    const judge = (records: Record<string, StoredRecord>, longSplits: boolean) => (): void => {
+      for (const checker of [replicasConverge, allBackupsExist])
+        checker({ ...ROOMY, longSplits }).recordsSettled?.(storedState(records))
+    }
+    for (const holder of ['a', 'b']) {
+      judge({ [holder]: tombstone }, true)()
+      expect(judge({ [holder]: tombstone }, false)).toThrow(Violation)
+      expect(judge({ [holder]: record(1) }, true)).toThrow(Violation)
+    }
+  })
+
   it('object to a member above its memory limit', () => {
     expect(() => memoryIsBounded().memoryExceeded?.(0, 2, 1)).toThrow(/^memory is bounded/)
   })
@@ -419,7 +439,7 @@ describe('the checkers of joins and leaves', () => {
 
   it('object to a member that reads an older version than before', () => {
     const mesh = new FakeMesh().at(5_000)
-    const checker = readsGoForward(mesh.history, ROOMY)
+    const checker = readsGoForward(mesh.history, NO_LIMITATIONS, ROOMY)
     endCall(mesh, checker, { kind: 'set', cache: 'safe', version: 'b' })
     mesh.at(6_000)
     endCall(mesh, checker, { kind: 'get', cache: 'safe', version: 'a', member: 1 })
@@ -430,7 +450,7 @@ describe('the checkers of joins and leaves', () => {
 
   it('allow an older version if its caller knew no other member', () => {
     const mesh = new FakeMesh().at(5_000)
-    const checker = readsGoForward(mesh.history, ROOMY)
+    const checker = readsGoForward(mesh.history, NO_LIMITATIONS, ROOMY)
     endCall(mesh, checker, { kind: 'set', cache: 'safe', version: 'b' })
     mesh.at(6_000)
     checker.memberStarts?.('member-1')

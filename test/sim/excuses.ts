@@ -14,10 +14,47 @@ interface Excuse {
 }
 
 export const EXCUSES = {
-  // ── the default histories ──
+  // ── the default histories (`limitations.ts`) ──
+  'the holders have just rejoined their quorum': {
+    section: 'A quorum refuses calls',
+    faults: 'Each reachable member with the value had regained its quorum less than a minute before the read.'
+  },
+  'the larger side has lost the witness too': {
+    section: 'A witness cannot tell every split from a crash',
+    faults: 'Each member of the larger side lost the witness in the split. After a tie or a crash, either side counts.'
+  },
   'overloaded without a confirmed quorum': {
     section: 'A second fault follows the first',
     faults: 'With a quorum, a member was overloaded during the read, while a path was broken or a member hung.'
+  },
+  'an overloaded reader meets a silent member': {
+    section: 'A second fault follows the first',
+    faults: 'The reader was overloaded during the read, while a member hung, was cut off, or had just lost its power.'
+  },
+  'files bring back a value without backups': {
+    section: 'A value has too few backups',
+    faults:
+      'The key has no backups, and a process restored its files since the mesh was last in sync before the change.'
+  },
+  'the previous primary is late': {
+    section: 'A process is slow while its keys move',
+    faults: 'Only one member had the newer version. It had been paused for 1.5 s, and another primary answered.'
+  },
+  'a backup from an earlier split answers': {
+    section: 'A second fault follows the first',
+    faults: 'The backup was cut off from the reader when that saw the newer version, and another fault followed.'
+  },
+  'a replica resumes with its clocks': {
+    section: 'A clock is wrong',
+    faults: 'A replica of the key missed the change while it was paused with its clocks. The key changed as it resumed.'
+  },
+  'a replica resumes in a second fault': {
+    section: 'A second fault follows the first',
+    faults: 'A replica of the key hung. When it had resumed, the key changed while a member hung or was cut off.'
+  },
+  'a clear expires in a split': {
+    section: 'The mesh forgets what it has removed',
+    faults: 'A clear of the key began in a separation, and expired before the mesh was in sync. No write followed.'
   }
 
   // ── deploys and splits ──

@@ -13,6 +13,7 @@ import { counterNamespaceOf, namespaceOf } from '../../lib/cluster/topology/cach
 import type { StoredRecord } from '../../lib/store/record.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import type { CacheName, ClientCall, StoredKey, TransferCount } from './checkers/checker.ts'
+import type { Hang } from './losses.ts'
 
 const MESH_NAME = 'sim'
 /** A record that expires this soon may be over at one member and not at another. */
@@ -45,6 +46,25 @@ export function holdersOf(cluster: Cluster, { cache, key }: Pick<ClientCall, 'ca
     const hasValue = record.kind === 'value' && record.expiresAtMs > cluster.partsOf(member).meshClock.now()
     return hasValue && record.backups > 0 ? [member] : []
   })
+}
+
+/** The live members that store the version of this call. */
+export function holdersOfVersion(cluster: Cluster, { cache, key, version }: ClientCall): number[] {
+  const encoded = encodeKey(key, cache)
+  const stampAt = (member: number): number => cluster.partsOf(member).store.stampOf(namespaceFor(cache), encoded)
+  return [...cluster.meshes.keys()].filter(
+    member => cluster.isAlive(member) && stampAt(member) === Number.parseInt(version ?? '', 36)
+  )
+}
+
+/** Returns a test of whether the member is a replica of a key in the table that it has now. */
+export function replicaTestOf(cluster: Cluster, member: number): Hang['wasReplicaOf'] {
+  const { topology } = cluster.partsOf(member)
+  const table = topology.table()
+  return ({ cache, key, backups = 0 }) => {
+    const rank = table.rankOf(topology.self, partitionOfKey(cache as CacheName, key))
+    return rank >= 0 && rank <= backups
+  }
 }
 
 /** The primary of a key in the view of the calling member. */

@@ -36,14 +36,28 @@ interface Separation extends Period {
   largerSide: ReadonlySet<number> | undefined
 }
 
+/** A member was paused. */
+export interface Hang extends Period {
+  readonly member: number
+  readonly withClocks: boolean
+  /** In its own table, when the pause began. */
+  readonly wasReplicaOf: (call: { readonly cache: string; readonly key: string; readonly backups?: number }) => boolean
+}
+
+interface Start {
+  readonly atMs: number
+  readonly hasRestoredFiles: () => boolean
+}
+
 export class Losses {
   readonly #losses: Loss[] = []
   readonly #leaves: { readonly atMs: number; readonly remaining: number }[] = []
   readonly #separations: Separation[] = []
   readonly #inSyncPeriods: InSyncPeriod[] = []
-  readonly #overloads: Period[] = []
+  readonly #overloads: (Period & { readonly member: number })[] = []
+  readonly #hangs: Hang[] = []
   /** A new process has a wall clock of its own. */
-  readonly #startedAtMs: number[] = []
+  readonly #starts: Start[] = []
 
   /** Must be called often. `stableSinceMs` is Infinity while the view is not stable. */
   sample(nowMs: number, stableSinceMs: number, liveCount: number): void {
@@ -75,8 +89,8 @@ export class Losses {
     this.#leaves.push({ atMs: nowMs, remaining })
   }
 
-  memberStarted(nowMs: number): void {
-    this.#startedAtMs.push(nowMs)
+  memberStarted(atMs: number, hasRestoredFiles = (): boolean => false): void {
+    this.#starts.push({ atMs, hasRestoredFiles })
     this.#forgetLargerSide()
   }
 
@@ -87,12 +101,27 @@ export class Losses {
   }
 
   /** A member has turns of 150 ms or more from now on, until the separation ends. */
-  overloadBegan(nowMs: number): void {
-    this.#overloads.push({ fromMs: nowMs, toMs: Number.POSITIVE_INFINITY })
+  overloadBegan(nowMs: number, member: number): void {
+    this.#overloads.push({ member, fromMs: nowMs, toMs: Number.POSITIVE_INFINITY })
   }
 
-  wasOverloaded(fromMs: number, toMs: number): boolean {
-    return this.#overloads.some(overload => overload.toMs >= fromMs && overload.fromMs <= toMs)
+  /** Without `member`, any member counts. */
+  wasOverloaded(fromMs: number, toMs: number, member?: number): boolean {
+    return this.#overloads.some(
+      overload => overload.toMs >= fromMs && overload.fromMs <= toMs && overload.member === (member ?? overload.member)
+    )
+  }
+
+  get hangs(): readonly Hang[] {
+    return this.#hangs
+  }
+
+  hangBegan(hang: Omit<Hang, 'toMs'>): void {
+    this.#hangs.push({ ...hang, toMs: Number.POSITIVE_INFINITY })
+  }
+
+  hangEnded(nowMs: number, member: number): void {
+    for (const hang of this.#hangs) if (hang.member === member) hang.toMs = Math.min(hang.toMs, nowMs)
   }
 
   separationEnded(nowMs: number): void {
@@ -124,6 +153,18 @@ export class Losses {
     return this.#losses.some(({ atMs }) => atMs >= fromMs && atMs <= toMs)
   }
 
+  /** True if a machine lost its power between the last moment in sync before `fromMs`, and `toMs`. */
+  wasMachineLostSinceInSync(fromMs: number, toMs: number): boolean {
+    const [inSyncMs] = this.#lastInSyncBefore(fromMs)
+    return this.#losses.some(({ atMs, hosts }) => Number.isFinite(hosts) && atMs >= inSyncMs && atMs <= toMs)
+  }
+
+  /** True if a process that started after the last moment in sync before `ms` has restored its files. */
+  wereFilesRestoredSinceInSync(ms: number): boolean {
+    const [inSyncMs] = this.#lastInSyncBefore(ms)
+    return this.#starts.some(({ atMs, hasRestoredFiles }) => atMs >= inSyncMs && hasRestoredFiles())
+  }
+
   /**
    * True if all replicas of a change may be lost at `untilMs`. When it was acknowledged, the primary and `acked` of its
    * `backups` had it. `sinceMs` is the begin of the call, because the reply may arrive after all replicas are lost.
@@ -140,7 +181,7 @@ export class Losses {
         .filter(leave => leave.atMs > windowMs && leave.atMs < atMs)
         .map(leave => leave.remaining)
       // Replicas are on different machines if there are enough machines, and all of them have their share.
-      const hasNewcomer = this.#startedAtMs.some(startedMs => startedMs > inSyncMs - SPREAD_MS && startedMs < atMs)
+      const hasNewcomer = this.#starts.some(start => start.atMs > inSyncMs - SPREAD_MS && start.atMs < atMs)
       const isSpread = hosts > backups && !hasNewcomer && !this.wasSeparated(inSyncMs, atMs)
       lost += isSpread ? 1 : members
       if (lost > Math.min(allowed, ...remaining.map(liveCount => liveCount - 1))) return true
@@ -155,7 +196,7 @@ export class Losses {
   isOrdered(firstEndedMs: number, secondBeganMs: number): boolean {
     const [inSyncMs] = this.#lastInSyncBefore(secondBeganMs)
     if (inSyncMs < firstEndedMs + SPREAD_MS) return false
-    const started = this.#startedAtMs.filter(atMs => atMs > inSyncMs && atMs < secondBeganMs)
+    const started = this.#starts.filter(({ atMs }) => atMs > inSyncMs && atMs < secondBeganMs)
     return started.length === 0 || !this.wasSeparated(inSyncMs, secondBeganMs)
   }
 

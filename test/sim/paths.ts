@@ -9,8 +9,9 @@ import type { Period } from './losses.ts'
 interface Reachability {
   readonly fromMs: number
   readonly live: string
-  /** The members that each live member can reach. */
+  /** The members that each live member can reach, as text and as a map. */
   readonly reached: string
+  readonly reachedBy: ReadonlyMap<number, readonly number[]>
   /** All members reach each other, or there are two groups without a path between them. */
   readonly isClean: boolean
   readonly isWhole: boolean
@@ -37,13 +38,18 @@ export class Paths {
     for (const [one] of meshes.entries())
       for (const [other] of meshes.entries())
         if (!this.#isOpen(one, other)) this.#brokenAtMs.set(`${one} ${other}`, now)
-    for (const one of meshes.keys()) this.#noteReached(one)
+    this.noteReached()
     const reachability = this.#reachabilityNow()
     if (reachability.reached !== this.#reachabilities.at(-1)?.reached) this.#reachabilities.push(reachability)
     const last = this.#splits.at(-1)
     const isOpen = last?.toMs === Number.POSITIVE_INFINITY
     if (this.#isSplit() && !isOpen) this.#splits.push({ fromMs: now, toMs: Number.POSITIVE_INFINITY })
     else if (last !== undefined && isOpen && !this.#isSplit()) last.toMs = now
+  }
+
+  /** Records only who reaches whom at this moment. */
+  noteReached(): void {
+    for (const one of this.#cluster().meshes.keys()) this.#lastReachedBy(one)
   }
 
   /**
@@ -57,22 +63,22 @@ export class Paths {
 
   /** Since then, the member has reached so many members, itself included. It may never have reached them at one time. */
   lastWithMs(one: number, members: number): number {
-    const latestFirst = [...this.#noteReached(one).values()].sort((a, b) => b - a)
+    const latestFirst = [...this.#lastReachedBy(one).values()].sort((a, b) => b - a)
     return latestFirst[members - 1] ?? 0
   }
 
   /** Since then, no member has been within reach of both of these, so they are on two sides. */
   apartSinceMs(one: number, other: number): number {
-    const ofOther = this.#noteReached(other)
-    return Math.max(0, ...[...this.#noteReached(one)].map(([third, ms]) => Math.min(ms, ofOther.get(third) ?? 0)))
+    const ofOther = this.#lastReachedBy(other)
+    return Math.max(0, ...[...this.#lastReachedBy(one)].map(([third, ms]) => Math.min(ms, ofOther.get(third) ?? 0)))
   }
 
   /** The members that this one has reached after that time, itself included. */
   sideOf(one: number, sinceMs: number): number[] {
-    return [...this.#noteReached(one)].filter(([, ms]) => ms > sinceMs).map(([other]) => other)
+    return [...this.#lastReachedBy(one)].filter(([, ms]) => ms > sinceMs).map(([other]) => other)
   }
 
-  #noteReached(one: number): ReadonlyMap<number, number> {
+  #lastReachedBy(one: number): ReadonlyMap<number, number> {
     const reachedMs = this.#reachedMs.get(one) ?? new Map<number, number>()
     for (const other of this.#reachedFrom(one)) reachedMs.set(other, this.#cluster().now)
     this.#reachedMs.set(one, reachedMs)
@@ -98,6 +104,12 @@ export class Paths {
     return this.#reachabilities.slice(Math.max(0, before)).every(each => each.isWhole || each.fromMs > toMs)
   }
 
+  /** True if the two had a direct path at that time. */
+  couldReach(one: number, other: number, atMs: number): boolean {
+    const reachability = this.#reachabilities.findLast(({ fromMs }) => fromMs <= atMs)
+    return reachability?.reachedBy.get(one)?.includes(other) === true
+  }
+
   #isOpen(one: number, other: number): boolean {
     const isReady = [one, other].every(index => this.#cluster().meshes[index]?.state === 'ready')
     return isReady && this.#cluster().canReach(one, other) && ![one, other].some(this.#isWaiting)
@@ -115,6 +127,7 @@ export class Paths {
       fromMs: now,
       live: live.join(),
       reached: reached.join(' '),
+      reachedBy: new Map(live.map((one, i) => [one, reached[i] as number[]])),
       // A member in two groups is counted twice.
       isClean: counted === live.length && groups.size <= 2,
       isWhole: groups.size <= 1

@@ -11,6 +11,14 @@ import { shopKeepsAll } from './checkers/shop.ts'
 import { Losses, type Period } from './losses.ts'
 
 const ORIGIN = { failingOrigin: false, downOrigin: false, slowOrigin: false }
+/** `limitations.test.ts` covers these. */
+const NO_LIMITATIONS = {
+  haveJustRejoined: () => false,
+  waitsForOverloadedQuorum: () => false,
+  isReaderOverloaded: () => false,
+  isBackupOfOtherSide: () => false,
+  explainsLoss: () => false
+}
 const FAILED: ClientCall = {
   kind: 'get',
   cache: 'pages',
@@ -40,24 +48,12 @@ describe('the checker of reachable values', () => {
     holders: readonly number[],
     openSinceMs: (one: number, other: number) => number,
     isInSync = true,
-    {
-      minMembers = false,
-      withMajorityMs = 0,
-      rejoinedAtMs = Number.NEGATIVE_INFINITY,
-      isOverloaded = false,
-      isWhole = true
-    } = {}
+    { minMembers = false, withMajorityMs = 0 } = {}
   ): void => {
-    const paths = { openSinceMs, lastWithMs: () => withMajorityMs, wasWhole: () => isWhole }
+    const paths = { openSinceMs, lastWithMs: () => withMajorityMs }
     const knobs = { members: 3, minMembers, witness: false }
-    const checker = reachableValuesAreRead(
-      paths,
-      { wasInSync: () => isInSync, wasOverloaded: () => isOverloaded },
-      () => holders,
-      knobs
-    )
+    const checker = reachableValuesAreRead(paths, { wasInSync: () => isInSync }, NO_LIMITATIONS, () => holders, knobs)
     const call: ClientCall = { ...FAILED, cache: 'plain' }
-    checker.quorumRegained?.(1, rejoinedAtMs)
     checker.callBegan?.(call)
     checker.callEnded?.(call)
   }
@@ -70,18 +66,6 @@ describe('the checker of reachable values', () => {
     judge([], () => 0)
     judge([1], (_, other) => (other === 1 ? 150 : 0))
     judge([1], () => 0, false)
-  })
-
-  it('allows a failure only in the minute after the holder has rejoined its quorum', () => {
-    judge([1], () => 0, true, { rejoinedAtMs: FAILED.beganMs - 59_000 })
-    expect(() => judge([1], () => 0, true, { rejoinedAtMs: FAILED.beganMs - 60_000 })).toThrow(/^reachable values/)
-  })
-
-  it('allows a failure with a quorum if it meets an overload and a cut, but not for one of them', () => {
-    const faults = { minMembers: true, withMajorityMs: 200, isOverloaded: true, isWhole: false }
-    judge([1], () => 0, true, faults)
-    for (const fewer of [{ minMembers: false }, { isOverloaded: false }, { isWhole: true }])
-      expect(() => judge([1], () => 0, true, { ...faults, ...fewer })).toThrow(/^reachable values/)
   })
 
   it('allows a failure with `minMembers` only if the holder reaches too few members', () => {
@@ -105,11 +89,12 @@ describe('the checker of the shop', () => {
       liveCount: () => 3,
       losses
     } as unknown as MeshHistory
-    const checker = shopKeepsAll(
-      history,
-      { splits, wasOneCleanSplit: () => isClean },
-      { pressure: false, longSplits: false, minMembers: false, witness: false }
-    )
+    const checker = shopKeepsAll(history, { splits, wasOneCleanSplit: () => isClean }, NO_LIMITATIONS, {
+      pressure: false,
+      longSplits: false,
+      minMembers: false,
+      witness: false
+    })
     const fields = { cache, key: 'k', member: 0 } as const
     checker.callEnded?.({ ...fields, kind: 'update', wrote: 7, acks: 1, backups: 1, beganMs: endedMs - 10, endedMs })
     if (newcomerMs !== undefined) {
@@ -151,7 +136,7 @@ describe('the checker of the shop', () => {
 
 it('a backup may not answer with an older version than its reader has seen', () => {
   let isLost = true
-  const checker = backupsGoForward({ mayHaveLost: () => isLost })
+  const checker = backupsGoForward({ mayHaveLost: () => isLost }, NO_LIMITATIONS)
   const read = (version: string, beganMs: number, isCopy: boolean): void => {
     const fields = { kind: 'get', cache: 'safe', key: 'k', member: 0 } as const
     checker.callEnded?.({ ...fields, version, isCopy, beganMs, endedMs: beganMs + 1 })

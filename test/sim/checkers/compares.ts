@@ -1,4 +1,5 @@
 import type { Knobs } from '../knobs.ts'
+import type { Limitations } from '../limitations.ts'
 import { confirmedBackups, Deletes, nameOf } from './changes.ts'
 import { type Checker, type ClientCall, type MeshHistory, Violation } from './checker.ts'
 
@@ -9,7 +10,11 @@ import { type Checker, type ClientCall, type MeshHistory, Violation } from './ch
  * With `null`, only one succeeds while no view changes and nobody deletes the key. Otherwise the value may be lost and
  * set again.
  */
-export function oneCompareWins(history: MeshHistory, { loss }: Pick<Knobs, 'loss'>): Checker {
+export function oneCompareWins(
+  history: MeshHistory,
+  limitations: Pick<Limitations, 'mayComeFromFiles'>,
+  { loss }: Pick<Knobs, 'loss'>
+): Checker {
   const winners = new Map<string, Winner>()
   const deletes = new Deletes(history)
   return {
@@ -29,6 +34,7 @@ export function oneCompareWins(history: MeshHistory, { loss }: Pick<Knobs, 'loss
       if (separatedMs > 0 && stableSinceMs > beganMs && !history.losses.wasInSync(separatedMs, beganMs)) return
       if (backups > 0 && history.losses.mayHaveLost({ sinceMs: beganMs, untilMs: history.nowMs(), acked, backups }))
         return
+      if (limitations.mayComeFromFiles(backups, beganMs)) return
       throw new Violation(
         'one compare wins',
         `${nameOf(call)} was ${call.expected} for member ${before.member}, which set ${before.version}, and for member ${call.member}, which set ${call.version}`

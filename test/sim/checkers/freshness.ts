@@ -1,4 +1,5 @@
 import type { Knobs } from '../knobs.ts'
+import type { Limitations } from '../limitations.ts'
 import { confirmedBackups } from './changes.ts'
 import { type Checker, type ClientCall, type MeshHistory, READ_LEASE_MS, Violation } from './checker.ts'
 
@@ -17,6 +18,7 @@ const LAG_MS = 3_000
  */
 export function noStaleReads(
   history: MeshHistory,
+  limitations: Pick<Limitations, 'mayComeFromFiles'>,
   { backups: defaultBackups, loss }: Pick<Knobs, 'backups' | 'loss'>
 ): Checker {
   const changes = new Map<string, Change[]>()
@@ -40,7 +42,8 @@ export function noStaleReads(
           isOverwritten(call, change, changesOfKey) &&
           isJudged(call, change, history, loss)
       )
-      if (newer !== undefined) throw new Violation('no stale read', describe(call, newer))
+      if (newer !== undefined && !limitations.mayComeFromFiles(newer.backups, newer.beganMs))
+        throw new Violation('no stale read', describe(call, newer))
     }
   }
 }

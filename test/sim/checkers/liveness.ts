@@ -1,4 +1,5 @@
 import type { Knobs } from '../knobs.ts'
+import type { Limitations } from '../limitations.ts'
 import type { Paths } from '../paths.ts'
 import { isRead } from './changes.ts'
 import { type Checker, type MeshHistory, type OriginCall, type SettledState, Violation } from './checker.ts'
@@ -20,6 +21,7 @@ const LATE_MS_MAX = 2_000
 export function liveness(
   history: Pick<MeshHistory, 'lateUntilMs' | 'lastSeparatedMs' | 'nowMs'>,
   paths: Pick<Paths, 'openSinceMs'>,
+  limitations: Pick<Limitations, 'isReaderOverloaded'>,
   { slowLoops, powerLoss }: Pick<Knobs, 'slowLoops' | 'powerLoss'>
 ): Checker {
   const loadedMs = new Map<string, number>()
@@ -40,7 +42,8 @@ export function liveness(
       const sinceMs = Math.max(beganMs, paths.openSinceMs(member, member), atOriginMs)
       const isQuick = cache === 'pages' && history.lastSeparatedMs() < beganMs && !powerLoss
       const msMax = (isQuick ? PAGE_MS_MAX : READ_MS_MAX) + (slowLoops || powerLoss ? LATE_MS_MAX : 0)
-      if (endedMs - sinceMs > msMax)
+      // Once its faults are over, a read must end in the usual time.
+      if (endedMs - sinceMs > msMax && !limitations.isReaderOverloaded({ ...call, beganMs: endedMs - msMax }))
         throw new Violation(
           'reads end in time',
           `the ${kind} of ${cache}/${key} by member ${member}, begun at ${beganMs}, got ${failed} at ${endedMs}, although nothing had held it up since ${sinceMs}`

@@ -1,4 +1,5 @@
 /** The promises of a quorum: which side of a split serves, and that a whole mesh does (membership.md M11, M12). */
+import type { Excuses } from '../excuses.ts'
 import { type Knobs, majorityOf } from '../knobs.ts'
 import type { Losses } from '../losses.ts'
 import type { Paths } from '../paths.ts'
@@ -18,8 +19,11 @@ type Faults = Pick<WitnessFaults, 'hasHit'>
 /**
  * Reports each call that the mesh has answered. The others have failed, or have bypassed the cache: their value comes
  * from a load of their own process that was in flight during the call. Pages never change, so they are not judged.
+ *
+ * An overloaded member notices the loss of its quorum late, and its calls wait meanwhile. A `waitForBackups` whose writes
+ * all have their backups needs no answer from anybody, so it resolves.
  */
-function onServed(judge: (call: ClientCall) => void): Checker {
+function onServed(losses: Pick<Losses, 'wasOverloaded'>, judge: (call: ClientCall) => void): Checker {
   const loads: OriginCall[] = []
   const isFromOwnLoad = ({ key, member, beganMs, value }: ClientCall): boolean =>
     loads.some(load => load.key === key && load.member === member && load.row === value && load.endedMs >= beganMs)
@@ -27,7 +31,9 @@ function onServed(judge: (call: ClientCall) => void): Checker {
     originCallEnded: load => void loads.push(load),
     callEnded: call => {
       const isBypass = isRead(call) && (call.cache === 'pages' || (call.cache === 'loaded' && isFromOwnLoad(call)))
-      if (call.failed === undefined && !isBypass) judge(call)
+      const needsNobody =
+        call.kind === 'waitForBackups' && losses.wasOverloaded(call.beganMs, call.endedMs, call.member)
+      if (call.failed === undefined && !isBypass && !needsNobody) judge(call)
     }
   }
 }
@@ -40,8 +46,12 @@ function describe({ kind, cache, key, member, beganMs, endedMs }: ClientCall): s
  * With `minMembers`, a member that has not reached enough others for 3 s serves no call. So it confirms nothing that the
  * larger side replaces. `shop.ts` judges the writes of the first seconds.
  */
-export function smallerSideRefuses(paths: Pick<Paths, 'lastWithMs' | 'openSinceMs'>, knobs: Knobs): Checker {
-  return onServed(call => {
+export function smallerSideRefuses(
+  paths: Pick<Paths, 'lastWithMs' | 'openSinceMs'>,
+  losses: Pick<Losses, 'wasOverloaded'>,
+  knobs: Knobs
+): Checker {
+  return onServed(losses, call => {
     const { member, beganMs } = call
     const sinceMs = Math.max(paths.lastWithMs(member, majorityOf(knobs)), paths.openSinceMs(member, member))
     if (sinceMs + REFUSES_MS < beganMs)
@@ -54,12 +64,13 @@ export function smallerSideRefuses(paths: Pick<Paths, 'lastWithMs' | 'openSinceM
 
 /**
  * With a witness, two sides that have been apart for 3 s never both serve. One may only succeed the other, after that
- * has lost members. The one excuse: the larger side has lost the witness too (known-limitations.md).
+ * has lost members.
  */
 export function oneSideServes(
   paths: Pick<Paths, 'apartSinceMs' | 'sideOf' | 'openSinceMs'>,
-  losses: Pick<Losses, 'wasInSync' | 'wasMemberLost'>,
-  faults: Faults
+  losses: Pick<Losses, 'wasInSync' | 'wasMemberLost' | 'wasOverloaded'>,
+  faults: Faults,
+  excuses: Excuses
 ): Checker {
   const lastServed = new Map<number, ClientCall>()
   const hasRunSince = (side: readonly number[], sinceMs: number): boolean =>
@@ -72,7 +83,8 @@ export function oneSideServes(
     const isLarger = (side: readonly number[]): boolean => sides.every(other => sizeOf(side) >= sizeOf(other))
     const hasLostWitness = (side: readonly number[]): boolean =>
       side.every(member => faults.hasHit(member, apartMs - RECONNECT_MS, nowMs))
-    return sides.some(side => hasLostWitness(side) && (isSizeUnclear || isLarger(side)))
+    const hadFaults = sides.some(side => hasLostWitness(side) && (isSizeUnclear || isLarger(side)))
+    return excuses.accept('the larger side has lost the witness too', hadFaults)
   }
 
   const areBothServing = (first: ClientCall, second: ClientCall): boolean => {
@@ -85,7 +97,7 @@ export function oneSideServes(
     return !isSuccession && !hasJustResumed && !isExcused(sides, apartMs, second.endedMs)
   }
 
-  return onServed(call => {
+  return onServed(losses, call => {
     const other = lastServed.values().find(earlier => areBothServing(earlier, call))
     if (other !== undefined)
       throw new Violation('one side serves', `${describe(other)} was served, and on another side ${describe(call)}`)

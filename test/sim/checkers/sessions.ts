@@ -1,4 +1,5 @@
 import type { Knobs } from '../knobs.ts'
+import type { Limitations } from '../limitations.ts'
 import { isInSyncAgain, isWrite, nameOf } from './changes.ts'
 import { type Checker, type ClientCall, type MeshHistory, Violation } from './checker.ts'
 import { Newcomers } from './newcomers.ts'
@@ -13,7 +14,11 @@ import { Newcomers } from './newcomers.ts'
  * - The later version is from before the mesh was in sync again after a separation.
  * - The member that wrote a version did not know any other member yet (`newcomers.ts`).
  */
-export function readsGoForward(history: MeshHistory, { pressure }: Pick<Knobs, 'pressure'>): Checker {
+export function readsGoForward(
+  history: MeshHistory,
+  limitations: Pick<Limitations, 'isPreviousPrimaryLate'>,
+  { pressure }: Pick<Knobs, 'pressure'>
+): Checker {
   const seen = new Map<string, ClientCall & { readonly version: string }>()
   const newcomers = new Newcomers(history)
   return {
@@ -42,6 +47,7 @@ export function readsGoForward(history: MeshHistory, { pressure }: Pick<Knobs, '
         return
       const acked = typeof before.acks === 'number' ? before.acks : 0
       if (history.losses.mayHaveLost({ sinceMs: before.beganMs, untilMs: endedMs, acked, backups })) return
+      if (limitations.isPreviousPrimaryLate(call, before)) return
       throw new Violation(
         'reads go forward',
         `member ${member}, asking for ${nameOf(call)} at ${beganMs}, got ${version}, but it had ${before.version} at ${before.endedMs} by a ${before.kind}`
@@ -60,7 +66,10 @@ function versionOf(call: ClientCall): string | undefined {
  * A backup never answers with an older version than its reader has written or read (Q6). It gives no answer instead,
  * even during a split. An older version is allowed if the later one may be lost with its members.
  */
-export function backupsGoForward(losses: Pick<MeshHistory['losses'], 'mayHaveLost'>): Checker {
+export function backupsGoForward(
+  losses: Pick<MeshHistory['losses'], 'mayHaveLost'>,
+  limitations: Pick<Limitations, 'isBackupOfOtherSide'>
+): Checker {
   const seen = new Map<string, ClientCall>()
   return {
     memberDied: member => {
@@ -75,7 +84,7 @@ export function backupsGoForward(losses: Pick<MeshHistory['losses'], 'mayHaveLos
       if (before === undefined || call.isCopy !== true || version >= (before.version as string)) return
       const acked = typeof before.acks === 'number' ? before.acks : 0
       const change = { sinceMs: before.beganMs, untilMs: endedMs, acked, backups }
-      if (before.endedMs < beganMs && !losses.mayHaveLost(change))
+      if (before.endedMs < beganMs && !losses.mayHaveLost(change) && !limitations.isBackupOfOtherSide(call, before))
         throw new Violation(
           'backups go forward',
           `member ${member}, asking for ${nameOf(call)} at ${beganMs}, got ${version} from a backup, but it had ${before.version} at ${before.endedMs} by a ${before.kind}`

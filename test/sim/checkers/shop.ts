@@ -1,4 +1,5 @@
 import type { Knobs } from '../knobs.ts'
+import type { Limitations } from '../limitations.ts'
 import type { Paths } from '../paths.ts'
 import { SHORT_TOMBSTONE_MS } from '../trouble.ts'
 import { confirmedBackups, nameOf } from './changes.ts'
@@ -40,6 +41,7 @@ interface Acked extends ClientCall {
 export function shopKeepsAll(
   history: MeshHistory,
   paths: Pick<Paths, 'splits' | 'wasOneCleanSplit'>,
+  limitations: Pick<Limitations, 'explainsLoss'>,
   { pressure, longSplits, minMembers, witness }: Pick<Knobs, 'pressure' | 'longSplits' | 'minMembers' | 'witness'>
 ): Checker {
   const changes = new Map<string, Acked[]>()
@@ -84,8 +86,10 @@ export function shopKeepsAll(
     settled: ({ shopValues }) => {
       if (pressure) return
       for (const shopValue of shopValues) {
-        const [lost] = lostOf(shopValue, (changes.get(nameOf(shopValue)) ?? []).filter(mustSurvive))
-        if (lost === undefined) continue
+        const expected = (changes.get(nameOf(shopValue)) ?? []).filter(mustSurvive)
+        const [lost] = lostOf(shopValue, expected)
+        if (lost === undefined || limitations.explainsLoss(expected, rest => lostOf(shopValue, rest).length === 0))
+          continue
         const { kind, wrote = '', member, beganMs, endedMs, acked } = lost
         throw new Violation(
           PROMISES[shopValue.cache as keyof typeof PROMISES],

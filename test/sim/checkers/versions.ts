@@ -1,5 +1,6 @@
 import type { StoredRecord } from '../../../lib/store/record.ts'
 import type { Store } from '../../../lib/store/store.ts'
+import type { Limitations } from '../limitations.ts'
 import type { StoreWatcher } from '../watch.ts'
 import { isWrite } from './changes.ts'
 import { type Checker, type MeshHistory, Violation } from './checker.ts'
@@ -12,6 +13,7 @@ import { type Checker, type MeshHistory, Violation } from './checker.ts'
  */
 export function versionsRise(
   history: MeshHistory,
+  limitations: Pick<Limitations, 'mayComeFromFiles'>,
   evictionStateOf: (store: Store) => EvictionState
 ): Checker & StoreWatcher {
   const lastRecords = new WeakMap<Store, Map<string, LastRecord>>()
@@ -26,11 +28,18 @@ export function versionsRise(
       const evictionState = evictionStateOf(store)
       lastRecords.set(store, recordsOfStore)
       const name = `${after.namespace}/${after.key}`
-      const last = before ?? lastRecordOf(recordsOfStore.get(name), evictionState)
+      const known = recordsOfStore.get(name)
+      const last = before ?? lastRecordOf(known, evictionState)
+      const mayComeFromFiles = (): boolean =>
+        limitations.mayComeFromFiles(after.backups, known?.atMs ?? history.nowMs())
       // A record that has expired may still lie in the store.
-      if (last !== undefined && last.expiresAtMs > evictionState.nowMs && isOlder(after, last))
+      if (last !== undefined && last.expiresAtMs > evictionState.nowMs && isOlder(after, last) && !mayComeFromFiles())
         throw new Violation('versions rise', `${name} is ${describe(after)} after ${describe(last)}`)
-      recordsOfStore.set(name, { record: { ...after, bytes: after.bytes.slice() }, evicted: evictionState.evicted })
+      recordsOfStore.set(name, {
+        record: { ...after, bytes: after.bytes.slice() },
+        atMs: history.nowMs(),
+        evicted: evictionState.evicted
+      })
     },
     callEnded: call => {
       if (call.version === undefined || !isWrite(call)) return
@@ -60,6 +69,7 @@ export interface EvictionState {
 
 interface LastRecord {
   readonly record: StoredRecord
+  readonly atMs: number
   /** The number of evicted records at that time. */
   readonly evicted: number
 }
