@@ -164,6 +164,8 @@ export class Replay {
     const { store, meshClock } = this.#deps
     for (const partition of store.heldPartitions()) this.#cut(partition)
     store.rewind(meshClock.now())
+    // An expired range tombstone stays until the sweep has ended. It would remove new copies that their primaries keep.
+    while (store.mayHaveCovered) store.expire(meshClock.now())
     this.#logs.clear()
   }
 

@@ -52,3 +52,16 @@ it('old files bring no value back whose tombstone has expired, but is not swept 
   await start(t, [0, 1, 2])
   expect(KEYS.filter(key => copiesOf(t, key) > 0)).toEqual([])
 })
+
+it('an expired tag tombstone from files that come too late removes no backup', { tags: ['long'] }, async () => {
+  const t = await withValuesOnSale(9731)
+  await t.until(products(t, 0).invalidateTag('sale'))
+  t.losePower(2)
+  await t.run('1.5s')
+  killAll(t)
+  // Its files lack the invalidation, and it serves alone for longer than `tombstoneTtl`.
+  await start(t, [2])
+  await t.run('20s')
+  await start(t, [0, 1])
+  expect(new Set(KEYS.map(key => copiesOf(t, key)))).toEqual(new Set([0, 2]))
+})
