@@ -55,11 +55,16 @@ export const EXCUSES = {
   'a clear expires in a split': {
     section: 'The mesh forgets what it has removed',
     faults: 'A clear of the key began in a separation, and expired before the mesh was in sync. No write followed.'
-  }
+  },
 
   // ── deploys and splits ──
 
   // ── restarts ──
+  'evicted after a start without files': {
+    section: 'Files are missing or outdated',
+    faults:
+      'In a restart of all, a member with a full disk became ready before it knew any other one. The value was evicted in that restart.'
+  }
 
   // ── leases ──
 } as const satisfies Record<string, Excuse>

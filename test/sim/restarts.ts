@@ -8,16 +8,24 @@
  * are full, all values may be lost, but no older one comes back.
  *
  * In some histories the stores are well filled. The values and their backups fit into three members, but the values do not
- * fit into one. The mesh has capacity at each moment, so none of them may be lost.
+ * fit into one. The mesh has capacity at each moment, so none of them may be lost, unless a member without files starts
+ * first (`excuses.ts`).
  *
  * Some histories begin with old files. Their member is away while a cache is emptied, the tombstones expire, and a deploy
  * replaces all others. None of these values may come back (replication.md P7).
+ *
+ * Whatever the files have brought back, the replicas of each value must agree on it.
  */
 import type { Cache } from '../../lib/api/cache.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import type { Random } from '../../lib/base/ports/runtime.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
+import { mesh } from '../support/scenario.ts'
 import { expectHealthyEnd } from './checkers/healthy-end.ts'
+import { allBackupsExist } from './checkers/replica-count.ts'
+import { replicasConverge } from './checkers/replicas-converge.ts'
+import { Excuses } from './excuses.ts'
+import { storedKeysOf } from './inspect.ts'
 import { type History, played, type Run } from './run.ts'
 
 const KEYS = Array.from({ length: 16 }, (_, i) => `k${i}`)
@@ -40,6 +48,7 @@ const FILLING_KEYS = Array.from({ length: 120 }, (_, i) => `f${i}`)
 const FILLING = 'x'.repeat(2_000)
 /** Members with well-filled stores read their files for different times. */
 const READ_MS_MAX = 60
+const HEAD_START_MS = 500
 const OLD_KEYS = Array.from({ length: 200 }, (_, i) => `o${i}`)
 /** Each way removes the old values of a cache. */
 const EMPTYINGS = {
@@ -76,6 +85,8 @@ export interface DiskKnobs {
   readonly emptiedBy: Emptying | false
   /** The emptied cache has so many backups. */
   readonly backups: number
+  /** Each round kills all members, and member 0, which has the full disk, starts well before the others. */
+  readonly headStart?: boolean
 }
 
 export function runRestarts(seed: number, { knobs = {} }: { readonly knobs?: Partial<DiskKnobs> } = {}): Promise<Run> {
@@ -83,12 +94,17 @@ export function runRestarts(seed: number, { knobs = {} }: { readonly knobs?: Par
 }
 
 class RestartHistory implements History {
+  readonly excuses = new Excuses()
   readonly #t: Cluster
   readonly #random: Random
   readonly #disks: Random
   readonly #knobs: DiskKnobs
   readonly #changes = new Map<string, Change[]>(KEYS.map(key => [key, []]))
   #lastValue = 0
+  /** A member with a full disk has started alone in this round. */
+  #hasServedWithoutFiles = false
+  /** The filling keys that were evicted in this round. */
+  readonly #evicted = new Set<string>()
 
   constructor(seed: number, knobs: Partial<DiskKnobs>) {
     const random = cluster(1, { seed }).random.fork('filled')
@@ -131,19 +147,16 @@ class RestartHistory implements History {
     if (this.#knobs.emptiedBy) await this.#bringOldFiles(this.#knobs.emptiedBy)
     for (let round = 0; round < this.#knobs.rounds; round++) {
       await this.#write()
-      await this.#pick([
-        () => this.#endAll(index => this.#t.crash(index)),
-        () => this.#endAll(index => this.#t.crash(index)),
-        () => this.#endAll(index => this.#t.losePower(index)),
-        () => this.#leaveAll(),
-        () => this.#replaceOne()
-      ])()
+      this.#hasServedWithoutFiles = false
+      this.#evicted.clear()
+      await this.#shutDown()
       await this.#t.run(SETTLED_MS)
       await this.#judge(round)
       if (this.#knobs.filled) await this.#judgeFilling(round)
     }
     // A member with a slow disk may still be reading its files.
     if (this.#knobs.filled || this.#knobs.disks === 'slow') await this.#t.run(SETTLED_MS)
+    this.#judgeReplicas({ things: KEYS })
     await expectHealthyEnd(this.#t, { badDisks: this.#knobs.disks !== 'usual' })
   }
 
@@ -187,6 +200,18 @@ class RestartHistory implements History {
 
   // ── shutdowns ──
 
+  #shutDown(): Promise<void> {
+    const killAll = (): Promise<void> => this.#endAll(index => this.#t.crash(index))
+    if (this.#knobs.headStart) return killAll()
+    return this.#pick([
+      killAll,
+      killAll,
+      () => this.#endAll(index => this.#t.losePower(index)),
+      () => this.#leaveAll(),
+      () => this.#replaceOne()
+    ])()
+  }
+
   async #endAll(end: (index: number) => void): Promise<void> {
     for (const index of this.#order()) {
       end(index)
@@ -208,16 +233,30 @@ class RestartHistory implements History {
   }
 
   async #startAll(): Promise<void> {
-    const { filled } = this.#knobs
+    const { filled, headStart } = this.#knobs
     // After 5 s, the first members begin without the others. Then they have no capacity for well-filled stores.
     const spreadMs = this.#pick([0, 0, 500, filled ? 1_200 : 3_000])
     this.#slowDisks(0)
     for (let index = 0; index < MEMBERS && filled; index++)
       this.#t.diskOf(index).delayMs = this.#disks.float() * READ_MS_MAX
-    for (const index of this.#order()) {
-      this.#t.restart(index)
-      await this.#t.run(this.#random.integer(spreadMs + 1))
-    }
+    if (headStart) await this.#start(0, HEAD_START_MS)
+    for (const index of this.#order())
+      if (!this.#t.isAlive(index)) await this.#start(index, this.#random.integer(spreadMs + 1))
+  }
+
+  async #start(index: number, pauseMs: number): Promise<void> {
+    this.#t.restart(index)
+    if (this.#knobs.filled) this.#watchStart(index)
+    await this.#t.run(pauseMs)
+  }
+
+  #watchStart(index: number): void {
+    const member = mesh(this.#t, index)
+    member.cache('filling').on('evict', ({ key }) => this.#evicted.add(key))
+    member.on('ready', () => {
+      const isAlone = this.#t.partsOf(index).topology.members().length === 1
+      if (isAlone && this.#t.diskOf(index).bytesMax === SMALL_DISK_BYTES) this.#hasServedWithoutFiles = true
+    })
   }
 
   /**
@@ -267,26 +306,39 @@ class RestartHistory implements History {
     await t.run(SETTLED_MS)
     const back = (await t.until(emptied().getMany(OLD_KEYS))).filter(value => value === 'old').length
     if (back > 0) throw new Error(`old files have brought ${back} values back after ${emptiedBy}`)
+    this.#judgeReplicas({ emptied: OLD_KEYS })
   }
 
   // ── the end of a round ──
 
   async #judge(round: number): Promise<void> {
     for (const key of KEYS) {
-      const values = await Promise.all(
-        Array.from({ length: MEMBERS }, (_, index) => this.#t.until(this.#things(index).get(key)))
-      )
+      const reads = Array.from({ length: MEMBERS }, (_, index) => this.#things(index).get(key))
+      const values = await this.#t.until(Promise.all(reads))
       for (const value of values) if (!this.#isAllowed(key, value)) throw new Error(this.#report(round, key, values))
     }
   }
 
   async #judgeFilling(round: number): Promise<void> {
     const values = await this.#t.until(this.#filling().getMany(FILLING_KEYS))
-    const lost = values.filter(value => value !== FILLING).length
-    if (lost > 0)
+    const lost = FILLING_KEYS.filter((_, index) => values[index] !== FILLING)
+    if (lost.length === 0) return
+    const hadFaults = this.#hasServedWithoutFiles && lost.every(key => this.#evicted.has(key))
+    if (!this.excuses.accept('evicted after a start without files', hadFaults))
       throw new Error(
-        `round ${round}: ${lost} of ${FILLING_KEYS.length} values are lost, although the mesh has capacity`
+        `round ${round}: ${lost.length} of ${FILLING_KEYS.length} values are lost, although the mesh has capacity`
       )
+    await this.#fill()
+  }
+
+  /** Tombstones do not count, because each replica removes them at its own time. */
+  #judgeReplicas(keys: Record<string, readonly string[]>): void {
+    const storedKeys = storedKeysOf(this.#t, this.#live(), keys).map(stored => ({
+      ...stored,
+      records: new Map([...stored.records].filter(([, { kind }]) => kind === 'value'))
+    }))
+    for (const checker of [replicasConverge, allBackupsExist])
+      checker({ pressure: this.#knobs.filled }).recordsSettled?.({ storedKeys })
   }
 
   #isAllowed(key: string, value: number | undefined): boolean {
