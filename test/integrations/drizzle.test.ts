@@ -97,7 +97,7 @@ describe.each([DRIZZLE_0, DRIZZLE_1])('drizzleCache with Drizzle $version', ({ o
   const orders = sqliteTable('orders', { id: integer().primaryKey(), item: text() })
   const twoHosts = twoHostsWith.bind(undefined, connect)
 
-  it('answers a query on all hosts with one result, until any host changes the table', async () => {
+  it('answers a query on all hosts with one result, until any host changes the table', { tags: ['long'] }, async () => {
     const { t, sent, here, there } = await twoHosts(10)
     const list = ({ db }: Host) => run(t, db.select().from(products).$withCache())
     expect(await list(here)).toEqual([{ id: 1, name: 'tea' }])

@@ -29,7 +29,7 @@ it('has the type that keyv 5 asks for', () => {
   expect(new Keyv(store).store).toBe(store)
 })
 
-it('shares values, deletes and clears between members, one namespace at a time', async () => {
+it('shares values, deletes and clears between members, one namespace at a time', { tags: ['long'] }, async () => {
   const t = cluster(3, { seed: 41 })
   await t.run('5s')
   const [first, second, third] = t.meshes as [Mesh, Mesh, Mesh]

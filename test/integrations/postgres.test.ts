@@ -87,7 +87,7 @@ function warningsOf(code: string): string[] {
 describe('a cache that follows a table', () => {
   beforeEach(() => setUp(['products']))
 
-  it('drops the rows of each committed change, and no other ones', async () => {
+  it('drops the rows of each committed change, and no other ones', { tags: ['long'] }, async () => {
     await followed()
     await Promise.all(['lamp', 'desk', 'tea', 'sofa', 'light'].map(id => products.get(id)))
     await database.exec("BEGIN; UPDATE products SET name = 'Never' WHERE id = 'tea'; ROLLBACK")
@@ -159,17 +159,21 @@ describe('a cache that follows a table', () => {
     expect(warnings).toEqual([expect.stringMatching(/^More than 20000 changes of public.orders were waiting/)])
   })
 
-  it.each(['int', 'shop_id'])('has list keys for several columns, with values as from `pg` (%s)', async type => {
-    await database.exec(`CREATE DOMAIN shop_id AS int;
+  it.each(['int', 'shop_id'])(
+    'has list keys for several columns, with values as from `pg` (%s)',
+    { tags: ['long'] },
+    async type => {
+      await database.exec(`CREATE DOMAIN shop_id AS int;
       CREATE TABLE stock (shop ${type}, item bigint, isOpen boolean, PRIMARY KEY (item, shop, isOpen))`)
-    await setUp(['stock'])
-    const stock = mesh.cache<string, readonly (string | number | boolean)[]>('stock', { ttl: '1h' })
-    await followed({ products, stock })
-    await stock.set(['9007199254740993', 7, true], 'old')
-    await database.exec('INSERT INTO stock VALUES (7, 9007199254740993, true)')
-    await vi.waitFor(async () => expect(await stock.has(['9007199254740993', 7, true])).toBe(false), WAIT_MS)
-    await database.exec('DROP TABLE stock; DROP DOMAIN shop_id')
-  })
+      await setUp(['stock'])
+      const stock = mesh.cache<string, readonly (string | number | boolean)[]>('stock', { ttl: '1h' })
+      await followed({ products, stock })
+      await stock.set(['9007199254740993', 7, true], 'old')
+      await database.exec('INSERT INTO stock VALUES (7, 9007199254740993, true)')
+      await vi.waitFor(async () => expect(await stock.has(['9007199254740993', 7, true])).toBe(false), WAIT_MS)
+      await database.exec('DROP TABLE stock; DROP DOMAIN shop_id')
+    }
+  )
 
   it('clears the whole cache if a column of the primary key has another name now', async () => {
     await followed()
@@ -296,7 +300,7 @@ describe('a cache of lists', () => {
     expect(await pages.get('lamp')).not.toBe(oldPage)
   })
 
-  it('drops hundreds of tags of one transaction, and gets large numbers exactly', async () => {
+  it('drops hundreds of tags of one transaction, and gets large numbers exactly', { tags: ['long'] }, async () => {
     await database.exec('ALTER TABLE products ADD maker bigint')
     await setUp(['products'], { rows: true })
     const pages = mesh.cache<string>('pages', { ttl: '1h' })

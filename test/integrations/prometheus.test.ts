@@ -144,7 +144,7 @@ it.each([
   { who: 'has not declared the cache', byName: false, isLate: false },
   { who: 'knows the cache by name', byName: true, isLate: false },
   { who: 'has never heard a declaration of the old version', byName: false, isLate: true }
-])('lets no counter fall with a new version, in a member that $who', async ({ byName, isLate }) => {
+])('lets no counter fall with a new version, in a member that $who', { tags: ['long'] }, async ({ byName, isLate }) => {
   const t = cluster(4, { seed: 1, options: index => ({ memory: '1mb', weight: index < 2 ? 0 : 1 }) })
   await t.run('8s')
   const member = (index: number) => t.meshes[index] as Mesh

@@ -85,7 +85,9 @@ async function pageOf(server: Server, path: string, cookie: string): Promise<Pag
 }
 
 describe('sessionStore', () => {
-  it('serves express-session: a login counts in all processes until the logout, also after a crash', async () => {
+  it('serves express-session: a login counts in all processes until the logout, also after a crash', {
+    tags: ['long']
+  }, async () => {
     const t = cluster(3, { seed: 29 })
     await t.run('3s')
     const servers = await Promise.all(t.meshes.map(serve))
@@ -414,16 +416,20 @@ describe.each([
     }
   )
 
-  it.each([LIFETIME_MS, null])('keep a session alive from any process, with the maxAge %s', async maxAge => {
-    const { t, usersAt } = await startReading(14_702, maxAge)
-    // The short pauses skip the extension. After each long one, hardly any lifetime is left.
-    for (const [i, pauseMs] of [900, 98_900, 900, 900, 98_900, 99_500, 900].entries()) {
-      await t.run(pauseMs)
-      expect(await t.until(usersAt(i % 3))).toEqual(['Ann'])
+  it.each([LIFETIME_MS, null])(
+    'keep a session alive from any process, with the maxAge %s',
+    { tags: ['long'] },
+    async maxAge => {
+      const { t, usersAt } = await startReading(14_702, maxAge)
+      // The short pauses skip the extension. After each long one, hardly any lifetime is left.
+      for (const [i, pauseMs] of [900, 98_900, 900, 900, 98_900, 99_500, 900].entries()) {
+        await t.run(pauseMs)
+        expect(await t.until(usersAt(i % 3))).toEqual(['Ann'])
+      }
+      await t.run(LIFETIME_MS + 100)
+      expect(await t.until(usersAt(0))).toEqual([undefined])
     }
-    await t.run(LIFETIME_MS + 100)
-    expect(await t.until(usersAt(0))).toEqual([undefined])
-  })
+  )
 
   it('send a change to the holders of a session, which need not fetch it', async () => {
     const { t, usersAt, readEverywhere, remoteReads } = await startReading(14_703)

@@ -62,25 +62,29 @@ function described(value: unknown): unknown {
   return [Object.getPrototypeOf(value).constructor, Object.entries(value).map(([key, part]) => [key, described(part)])]
 }
 
-it.each(['copy', 'frozen'] as const)('from the primary, a near copy and a backup (%s)', async values => {
-  const t = await withProducts(3, 13_101, { values, classes: OF_CACHE }, { options: { classes: OF_MESH } })
-  const [key] = keysHeldBy(t, 1, 0, 1) as [string]
-  const sources = new Set<string>()
-  const read = async (by: number): Promise<unknown> => {
-    const entry = await t.until(products(t, by).getEntry(key))
-    sources.add(entry?.from as string)
-    return described(entry?.value)
+it.each(['copy', 'frozen'] as const)(
+  'from the primary, a near copy and a backup (%s)',
+  { tags: ['long'] },
+  async values => {
+    const t = await withProducts(3, 13_101, { values, classes: OF_CACHE }, { options: { classes: OF_MESH } })
+    const [key] = keysHeldBy(t, 1, 0, 1) as [string]
+    const sources = new Set<string>()
+    const read = async (by: number): Promise<unknown> => {
+      const entry = await t.until(products(t, by).getEntry(key))
+      sources.add(entry?.from as string)
+      return described(entry?.value)
+    }
+    await fc.assert(
+      fc.asyncProperty(anyValue, async value => {
+        await t.until(products(t, 1).set(key, value))
+        const found = [await read(0), await read(2), await read(2)]
+        t.pause(0)
+        found.push(await read(1))
+        t.resume(0)
+        expect(found).toEqual(found.map(() => described(value)))
+      }),
+      { numRuns: 60 }
+    )
+    expect([...sources].sort()).toEqual(['backup', 'local', 'near', 'primary'])
   }
-  await fc.assert(
-    fc.asyncProperty(anyValue, async value => {
-      await t.until(products(t, 1).set(key, value))
-      const found = [await read(0), await read(2), await read(2)]
-      t.pause(0)
-      found.push(await read(1))
-      t.resume(0)
-      expect(found).toEqual(found.map(() => described(value)))
-    }),
-    { numRuns: 60 }
-  )
-  expect([...sources].sort()).toEqual(['backup', 'local', 'near', 'primary'])
-})
+)

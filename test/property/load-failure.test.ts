@@ -34,7 +34,9 @@ function isPlainError(error: unknown): boolean {
   )
 }
 
-it('encodes anything that a loader throws, within the size limit and always in the same way', () => {
+it('encodes anything that a loader throws, within the size limit and always in the same way', {
+  tags: ['long']
+}, () => {
   fc.assert(
     fc.property(thrown, thrownValue => {
       const text = encodeFailure(thrownValue)

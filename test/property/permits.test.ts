@@ -222,7 +222,9 @@ const anySeed = fc.integer({ min: 0, max: 2 ** 31 - 1 })
 const RUNS = { numRuns: 60 }
 
 describe('loadConcurrency', () => {
-  it('is never exceeded while the members stay the same, and one member can use three quarters', async () => {
+  it('is never exceeded while the members stay the same, and one member can use three quarters', {
+    tags: ['long']
+  }, async () => {
     await fc.assert(
       fc.asyncProperty(anySeed, async seed => {
         const random = seededRandom(seed)

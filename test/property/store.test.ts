@@ -235,7 +235,7 @@ describe('a store', () => {
     )
   })
 
-  it('returns bytes that no later call changes', () => {
+  it('returns bytes that no later call changes', { tags: ['long'] }, () => {
     fc.assert(
       fc.property(fc.array(step, LENGTH), steps => {
         const store = new Store({ bytesMax: 30_000, stats: new Stats(), random: seededRandom(1) })

@@ -9,7 +9,7 @@ import { runDepartures } from './departures.ts'
 import { expectFoundIn } from './planted.ts'
 import { replayCommand } from './replay.ts'
 
-withSeeds('no call fails while members depart', { from: 3, count: 6 }, async seed => {
+withSeeds('no call fails while members depart', { from: 3, count: 6, isLong: true }, async seed => {
   expect((await runDepartures(seed)).violation, replayCommand(seed, 'departures')).toBeUndefined()
 })
 

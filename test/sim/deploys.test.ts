@@ -4,7 +4,9 @@ import { plant } from '../support/plant.ts'
 import { runDeploys } from './deploys.ts'
 import { expectFoundIn } from './planted.ts'
 
-it('deploys that change the options of a cache lose no value, and bring no old one back', async () => {
+it('deploys that change the options of a cache lose no value, and bring no old one back', {
+  tags: ['long']
+}, async () => {
   expect((await runDeploys(3, { knobs: { rounds: 1 } })).violation).toBeUndefined()
 })
 

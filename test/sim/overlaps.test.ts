@@ -4,7 +4,7 @@ import { plant } from '../support/plant.ts'
 import { runOverlaps } from './overlaps.ts'
 import { expectFoundIn } from './planted.ts'
 
-it('deploys in a shared folder lose no value, and bring no old one back', async () => {
+it('deploys in a shared folder lose no value, and bring no old one back', { tags: ['long'] }, async () => {
   expect((await runOverlaps(1, { knobs: { generations: 4 } })).violation).toBeUndefined()
 })
 

@@ -15,7 +15,7 @@ async function expectNoViolation(seed: number): Promise<void> {
 }
 
 describe('regions', () => {
-  withSeeds('hear of all changes, whatever fails', { from: 2, count: 7 }, expectNoViolation)
+  withSeeds('hear of all changes, whatever fails', { from: 2, count: 7, isLong: true }, expectNoViolation)
 
   it('agree on a cart that all of them have changed at once, and then are silent', { tags: ['long'] }, () =>
     expectNoViolation(952_058)

@@ -12,7 +12,7 @@ import type { Run } from './run.ts'
 
 withSeeds(
   'processes that exit come back with all that was on the disks, and nothing older',
-  { from: 4, count: 12 },
+  { from: 4, count: 12, isLong: true },
   async seed => {
     expect((await runRestarts(seed)).violation, replayCommand(seed, 'restarts')).toBeUndefined()
   }

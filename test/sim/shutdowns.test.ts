@@ -4,7 +4,7 @@ import { plant } from '../support/plant.ts'
 import { expectFoundIn } from './planted.ts'
 import { runShutdowns } from './shutdowns.ts'
 
-it('members that all leave under writes hand over no old value', async () => {
+it('members that all leave under writes hand over no old value', { tags: ['long'] }, async () => {
   expect((await runShutdowns(1)).violation).toBeUndefined()
 })
 

@@ -53,17 +53,21 @@ describe('the simulator', () => {
     expect((await runSeed(seed)).violation, replayCommand(seed)).toBeUndefined()
   })
 
-  withSeeds('loses no count and no origin write while members join and leave', { from: 1, count: 5 }, async seed => {
-    const knobs = {
-      ...ONLY_JOINS_AND_LEAVES,
-      counts: true,
-      commands: true,
-      originWrites: true,
-      leave: true,
-      rolling: true
+  withSeeds(
+    'loses no count and no origin write while members join and leave',
+    { from: 1, count: 5, isLong: true },
+    async seed => {
+      const knobs = {
+        ...ONLY_JOINS_AND_LEAVES,
+        counts: true,
+        commands: true,
+        originWrites: true,
+        leave: true,
+        rolling: true
+      }
+      expect((await runSeed(seed, { knobs })).violation).toBeUndefined()
     }
-    expect((await runSeed(seed, { knobs })).violation).toBeUndefined()
-  })
+  )
 
   withSeeds('finds no violation on narrow links', { from: 1, count: 2 }, async seed => {
     expect((await runSeed(seed, { knobs: { narrow: true, bulk: true } })).violation).toBeUndefined()

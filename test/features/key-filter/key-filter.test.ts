@@ -170,7 +170,7 @@ describe('`keyFilter.add`', () => {
 })
 
 describe('`keyFilter.fill`', () => {
-  it('changes nothing and frees its memory if it is aborted or cannot read the keys', async () => {
+  it('changes nothing and frees its memory if it is aborted or cannot read the keys', { tags: ['long'] }, async () => {
     const { t } = await startMesh(2)
     await t.until(products(t, 0).keyFilter.fill(['known']))
     const stop = new AbortController()

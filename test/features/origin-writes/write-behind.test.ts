@@ -605,7 +605,9 @@ describe('a member with pending writes', () => {
     expect(writer.mock.calls.length).toBeLessThan(10)
   })
 
-  it('counts no completed origin write as lost, and warns once, if the next primary hangs', async () => {
+  it('counts no completed origin write as lost, and warns once, if the next primary hangs', {
+    tags: ['long']
+  }, async () => {
     const { t, origin, warnings } = await startMesh(3062)
     origin.beforeMs = () => 200
     await t.until(products(t, 0).setMany(keysOf(t, 0, 150).map(key => [key, 1])))

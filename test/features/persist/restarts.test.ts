@@ -135,7 +135,7 @@ describe('after all processes were killed', () => {
     expect(await t.until(Promise.all(keys.map(key => hits(0).get(key))))).toEqual(keys.map(() => 2))
   })
 
-  it('nobody waits for a member that had no keys', async () => {
+  it('nobody waits for a member that had no keys', { tags: ['long'] }, async () => {
     const warnings: string[] = []
     const log = { ...noLog, warn: (_: unknown, text: string) => void warnings.push(text) }
     const options = (index: number): MemberOptions => (index === 3 ? { weight: 0, log } : { persist: 'cache', log })
@@ -425,7 +425,9 @@ it('a process finds all values after all have left in turn', { tags: ['long'] },
   expect(await countOf(t, 'value')).toBe(KEYS.length)
 })
 
-it('a process finds all values after all have left in turn, even if the last one has a full disk', async () => {
+it('a process finds all values after all have left in turn, even if the last one has a full disk', {
+  tags: ['long']
+}, async () => {
   const t = await onDisks(3, 9423)
   t.diskOf(2).bytesMax = 1_000
   await write(t, 'value')
@@ -721,7 +723,9 @@ it('a member is safe to stop only when the deletes of its empty partitions have 
   expect(mesh(t, 1).health().safeToStop.ok).toBe(true)
 })
 
-it('values without backups come back with late members, also into partitions that were empty', async () => {
+it('values without backups come back with late members, also into partitions that were empty', {
+  tags: ['long']
+}, async () => {
   const t = await onDisks(3, 9482, { backups: 0 })
   await write(t, 'old')
   await t.until(products(t, 0).clear())
@@ -805,23 +809,27 @@ describe('a process that is late for a start of all', () => {
     expect(await countOf(t, 'value')).toBe(KEYS.length)
   })
 
-  it.each([0, 1_200])('is not too late because the first clock is behind (disk: %i ms)', async delayMs => {
-    const t = await onDisks(3, 9416, { backups: 0 }, { tombstoneTtl: '30s' })
-    const keys = keysOf(t, 0, 20)
-    await write(t, 'value', keys)
-    await t.run('2s')
-    killAll(t)
-    t.diskOf(2).removeFiles()
-    t.restart(2, { clockAheadMs: -40_000 })
-    await t.run('4s')
-    // Its files move the clock of the mesh ahead.
-    await startAll(t, [1])
-    t.diskOf(0).delayMs = delayMs
-    await startAll(t, [0])
-    t.diskOf(0).delayMs = 0
-    await t.run('3s')
-    expect(await countOf(t, 'value', keys)).toBe(keys.length)
-  })
+  it.each([0, 1_200])(
+    'is not too late because the first clock is behind (disk: %i ms)',
+    { tags: ['long'] },
+    async delayMs => {
+      const t = await onDisks(3, 9416, { backups: 0 }, { tombstoneTtl: '30s' })
+      const keys = keysOf(t, 0, 20)
+      await write(t, 'value', keys)
+      await t.run('2s')
+      killAll(t)
+      t.diskOf(2).removeFiles()
+      t.restart(2, { clockAheadMs: -40_000 })
+      await t.run('4s')
+      // Its files move the clock of the mesh ahead.
+      await startAll(t, [1])
+      t.diskOf(0).delayMs = delayMs
+      await startAll(t, [0])
+      t.diskOf(0).delayMs = 0
+      await t.run('3s')
+      expect(await countOf(t, 'value', keys)).toBe(keys.length)
+    }
+  )
 })
 
 it('a process that crashes soon after a start of all does not read its older files again', async () => {
@@ -1351,53 +1359,61 @@ it('the long keys of many evicted records reach a backup and the disk in small f
   expect(Math.max(...toPeer.mock.contexts.map(frame => (frame as FrameBuilder).bytes))).toBeLessThan(400_000)
 })
 
-it.each([true, false])('a cache that no process has used for two deploys keeps its persist: %s', async persist => {
-  const t = await formed(3, { seed: 9489, start: () => {}, options: { persist: 'cache' } })
-  const declare = () => mesh(t, 0).cache('lazy', { ttl: '1h', persist })
-  await t.until(declare().setMany(NEIGHBOURS.map(key => [key, 'kept'])))
-  for (const index of [0, 1, 2, 0, 1, 2]) {
-    await t.until(mesh(t, index).leave())
-    t.restart(index)
-    await t.run('3s')
-  }
-  killAll(t)
-  await startAll(t)
-  expect(await t.until(declare().size())).toBe(persist ? NEIGHBOURS.length : 0)
-})
-
-it.each([false, true])('deletes reach a replaced version after a start one by one, crashes: %s', async hasCrashes => {
-  let version = 1
-  const start = (member: Mesh) => member.cache('products', { ttl: '1h', version })
-  const t = await formed(3, { seed: 9490, start, options: { persist: 'cache' }, newIds: true })
-  const keysIn = (cache: string) => times(30, partition => keysOfOnePartition('sim', cache, 1, partition)).flat()
-  const keys = keysIn('products')
-  // With these records, a log is not empty without the replaced version.
-  await t.until(
-    mesh(t, 0)
-      .cache('pages', { ttl: '1h' })
-      .setMany(keysIn('pages').map(key => [key, 'page']))
-  )
-  await write(t, 'old', keys)
-  await t.run('3s')
-  killAll(t)
-  version = 2
-  for (const index of [0, 1, 2]) {
-    t.restart(index)
-    await t.run('9s')
-  }
-  await t.until(products(t, 0).deleteMany(keys))
-  if (hasCrashes)
-    for (const index of [1, 2]) {
-      t.crash(index)
-      await t.run('8s')
-      await startAll(t, [index])
+it.each([true, false])(
+  'a cache that no process has used for two deploys keeps its persist: %s',
+  { tags: ['long'] },
+  async persist => {
+    const t = await formed(3, { seed: 9489, start: () => {}, options: { persist: 'cache' } })
+    const declare = () => mesh(t, 0).cache('lazy', { ttl: '1h', persist })
+    await t.until(declare().setMany(NEIGHBOURS.map(key => [key, 'kept'])))
+    for (const index of [0, 1, 2, 0, 1, 2]) {
+      await t.until(mesh(t, index).leave())
+      t.restart(index)
+      await t.run('3s')
     }
-  await t.run('3s')
-  killAll(t)
-  version = 1
-  await startAll(t)
-  expect(await countOf(t, 'old', keys)).toBe(0)
-})
+    killAll(t)
+    await startAll(t)
+    expect(await t.until(declare().size())).toBe(persist ? NEIGHBOURS.length : 0)
+  }
+)
+
+it.each([false, true])(
+  'deletes reach a replaced version after a start one by one, crashes: %s',
+  { tags: ['long'] },
+  async hasCrashes => {
+    let version = 1
+    const start = (member: Mesh) => member.cache('products', { ttl: '1h', version })
+    const t = await formed(3, { seed: 9490, start, options: { persist: 'cache' }, newIds: true })
+    const keysIn = (cache: string) => times(30, partition => keysOfOnePartition('sim', cache, 1, partition)).flat()
+    const keys = keysIn('products')
+    // With these records, a log is not empty without the replaced version.
+    await t.until(
+      mesh(t, 0)
+        .cache('pages', { ttl: '1h' })
+        .setMany(keysIn('pages').map(key => [key, 'page']))
+    )
+    await write(t, 'old', keys)
+    await t.run('3s')
+    killAll(t)
+    version = 2
+    for (const index of [0, 1, 2]) {
+      t.restart(index)
+      await t.run('9s')
+    }
+    await t.until(products(t, 0).deleteMany(keys))
+    if (hasCrashes)
+      for (const index of [1, 2]) {
+        t.crash(index)
+        await t.run('8s')
+        await startAll(t, [index])
+      }
+    await t.run('3s')
+    killAll(t)
+    version = 1
+    await startAll(t)
+    expect(await countOf(t, 'old', keys)).toBe(0)
+  }
+)
 
 it.each(['write', 'delete'])('orphaned files undo no %s in a cache beside a replaced version', async change => {
   let version = 1

@@ -33,7 +33,7 @@ it('a rolling restart of two members waits until the first one has its copies ag
   expect(await t.until(products(t, 1).size())).toBe(KEYS.length)
 })
 
-it('a member that is cut off counts as alone only after a minute', async () => {
+it('a member that is cut off counts as alone only after a minute', { tags: ['long'] }, async () => {
   const t = await filled(3, 2)
   t.cut([0], [1, 2])
   await t.run('10s')

@@ -166,7 +166,7 @@ describe('a restart from the files during a cut', () => {
     expect(await read(US, 'rows')).toEqual(KEYS.map(() => 2))
   })
 
-  it('keeps the later of two writes in its region', async () => {
+  it('keeps the later of two writes in its region', { tags: ['long'] }, async () => {
     const { t, write, read, end, start } = await twoRegions(8)
     t.cut(EU, US)
     await write(EU, 'rows', 2)
@@ -178,7 +178,9 @@ describe('a restart from the files during a cut', () => {
     expect(await read(US, 'rows')).toEqual(KEYS.map(() => 3))
   })
 
-  it('keeps the copies that were written right after a clear, before their cache is declared', async () => {
+  it('keeps the copies that were written right after a clear, before their cache is declared', {
+    tags: ['long']
+  }, async () => {
     const { t, cache, write, read, end, start } = await twoRegions(7)
     t.cut(EU, US)
     await t.until(cache(EU, 'carts').clear())

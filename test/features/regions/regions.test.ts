@@ -90,7 +90,7 @@ describe('two regions', () => {
     expect(await t.until(products(t, 0).getMany(KEYS))).toEqual(KEYS.map(() => 2))
   })
 
-  it('do not lag while steady writes arrive in time', async () => {
+  it('do not lag while steady writes arrive in time', { tags: ['long'] }, async () => {
     const { t } = await twoRegions(62)
     for (let i = 0; i < 100; i++, await t.run(20)) await t.until(products(t, 0).deleteMany(KEYS.slice(0, 6)))
     const lagMs = Math.max(...EU.map(index => mesh(t, index).stats().regionLagMs))
@@ -184,6 +184,7 @@ describe('two regions', () => {
 
   it.each(['invalidate', 'fetch'] as const)(
     'hear of a soft clear of keys that only one has, with %s',
+    { tags: ['long'] },
     async regions => {
       const { t, write, read } = await twoRegions(43, { tags: () => ['all'], staleIfError: '1h', regions })
       const clears = [() => products(t, 0).clear({ soft: true }), () => mesh(t, 0).invalidateTag('all', { soft: true })]
@@ -393,7 +394,7 @@ describe('a cut between two regions', () => {
     expect(await read(3)).toEqual([2])
   })
 
-  it('may last longer than the tombstone of a clear', async () => {
+  it('may last longer than the tombstone of a clear', { tags: ['long'] }, async () => {
     const { t, write, read } = await twoRegions(11, {}, { tombstoneTtl: '10s' })
     await read(3)
     t.cut(EU, US)
@@ -418,24 +419,30 @@ describe('a cut between two regions', () => {
     expect(await read(3)).toEqual([2])
   })
 
-  it.each([false, true])('may outlast all processes that have made a clear, with soft: %s', async soft => {
-    const { t, write, read } = await twoRegions(44, {}, { tombstoneTtl: '10s' })
-    await read(3)
-    t.cut(EU, US)
-    write(KEYS, 2)
-    await t.until(products(t, 0).clear({ soft }))
-    await t.run('12s')
-    for (const index of EU) {
-      t.crash(index)
-      t.restart(index)
-      await t.run('8s')
+  it.each([false, true])(
+    'may outlast all processes that have made a clear, with soft: %s',
+    { tags: ['long'] },
+    async soft => {
+      const { t, write, read } = await twoRegions(44, {}, { tombstoneTtl: '10s' })
+      await read(3)
+      t.cut(EU, US)
+      write(KEYS, 2)
+      await t.until(products(t, 0).clear({ soft }))
+      await t.run('12s')
+      for (const index of EU) {
+        t.crash(index)
+        t.restart(index)
+        await t.run('8s')
+      }
+      t.heal()
+      await t.run('5s')
+      expect(await read(3)).toEqual([2])
     }
-    t.heal()
-    await t.run('5s')
-    expect(await read(3)).toEqual([2])
-  })
+  )
 
-  it('may outlast a split, its tombstones and their primary, although the other side has told more', async () => {
+  it('may outlast a split, its tombstones and their primary, although the other side has told more', {
+    tags: ['long']
+  }, async () => {
     const { t, write, read } = await twoRegions(66, {}, { tombstoneTtl: '10s' })
     t.cut([1, 2], [0, ...US])
     await t.run('5s')
@@ -469,16 +476,20 @@ describe('a cut between two regions', () => {
     ['crash', 1],
     ['crash', 0],
     ['leave', 1]
-  ])('may cost more tombstones than fit, and their primary by a %s, with %i backups', async (end, backups) => {
-    const { t, read } = await withDroppedTombstones(backups)
-    await t.run('2s')
-    if (end === 'leave') await t.until(mesh(t, 1).leave())
-    t.crash(1)
-    await t.run('5s')
-    t.heal()
-    await t.run('10s')
-    expect(await read(3)).toEqual([2])
-  })
+  ])(
+    'may cost more tombstones than fit, and their primary by a %s, with %i backups',
+    { tags: ['long'] },
+    async (end, backups) => {
+      const { t, read } = await withDroppedTombstones(backups)
+      await t.run('2s')
+      if (end === 'leave') await t.until(mesh(t, 1).leave())
+      t.crash(1)
+      await t.run('5s')
+      t.heal()
+      await t.run('10s')
+      expect(await read(3)).toEqual([2])
+    }
+  )
 
   it('may cost such tombstones and their primary, although a previous one tells its old positions late', async () => {
     const { t, read } = await withDroppedTombstones(1)
@@ -589,22 +600,28 @@ describe('a cut between two regions', () => {
 it.each([
   ['a loader', {}],
   ['getOrSet', { load: undefined }]
-])('a row that %s has loaded on both sides of a split replaces no write of the other region', async (_, options) => {
-  const { t } = await twoRegions(68, options)
-  t.cut(EU, US)
-  t.cut([0], [1, 2])
-  await t.run('8s')
-  for (const index of [0, 1]) await t.until(Promise.all(KEYS.map(key => products(t, index).getOrSet(key, () => 1))))
-  await t.until(products(t, 3).setMany(KEYS.map(key => [key, 2])))
-  t.heal()
-  t.cut(EU, US)
-  await t.run('10s')
-  t.heal()
-  await t.run('30s')
-  expect(await t.until(products(t, 3).getMany(KEYS, { load: false }))).toEqual(KEYS.map(() => 2))
-})
+])(
+  'a row that %s has loaded on both sides of a split replaces no write of the other region',
+  { tags: ['long'] },
+  async (_, options) => {
+    const { t } = await twoRegions(68, options)
+    t.cut(EU, US)
+    t.cut([0], [1, 2])
+    await t.run('8s')
+    for (const index of [0, 1]) await t.until(Promise.all(KEYS.map(key => products(t, index).getOrSet(key, () => 1))))
+    await t.until(products(t, 3).setMany(KEYS.map(key => [key, 2])))
+    t.heal()
+    t.cut(EU, US)
+    await t.run('10s')
+    t.heal()
+    await t.run('30s')
+    expect(await t.until(products(t, 3).getMany(KEYS, { load: false }))).toEqual(KEYS.map(() => 2))
+  }
+)
 
-it('a cleared value that the other region has not heard of does not return after a long split', async () => {
+it('a cleared value that the other region has not heard of does not return after a long split', {
+  tags: ['long']
+}, async () => {
   const { t } = await twoRegions(69, {}, { tombstoneTtl: '10s' })
   t.cut(EU, US)
   await t.until(products(t, 0).setMany(KEYS.map(key => [key, 2])))
@@ -669,7 +686,7 @@ describe('a region that asks another one', () => {
     expect(await waiters()).toBe(1)
   })
 
-  it('fetches no row during a split that its other side has deleted', async () => {
+  it('fetches no row during a split that its other side has deleted', { tags: ['long'] }, async () => {
     const { t, write, read } = await twoRegions(66, { regions: 'fetch' })
     await read(3)
     t.cut([0], [1, 2, ...US])
@@ -1364,7 +1381,7 @@ describe('a region whose processes all exited', () => {
       expect(await leftInFirstRegion(t)).toEqual([])
     })
 
-    it('tells the changes of partitions that have others under way', async () => {
+    it('tells the changes of partitions that have others under way', { tags: ['long'] }, async () => {
       const t = await withUnacknowledgedChanges('1d')
       await t.run('1s')
       await t.until(products(t, 2).setMany(times(1_000, i => [`other${i}`, i])))

@@ -135,7 +135,7 @@ describe('apply', () => {
     expect(await t.until(stock(t, 0).get(key))).toBe(calls)
   })
 
-  it('changes a large hash in place, and the next primary goes on with it', async () => {
+  it('changes a large hash in place, and the next primary goes on with it', { tags: ['long'] }, async () => {
     const t = await withProducts(3, 1408)
     const key = keyOf(t, 2)
     const fields = times(300, i => [`field ${i}`, i]).flat()
@@ -281,7 +281,9 @@ describe('transaction', () => {
   })
 })
 
-it('a burst of commands that return large values reaches the backup in several messages', async () => {
+it('a burst of commands that return large values reaches the backup in several messages', {
+  tags: ['long']
+}, async () => {
   const t = await withProducts(2, 1420, {}, { options: { memory: '100mb' } })
   const keys = keysOf(t, 0, 24)
   const value = 'x'.repeat(900_000)

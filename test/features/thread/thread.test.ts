@@ -125,14 +125,18 @@ describe('a thread with keys', () => {
   it.each([
     [true, 'value'],
     [false, undefined]
-  ])('writes the cache to its disk if the applications declare it with persist: %s', async (persist, value) => {
-    const { t } = await startMesh(3, { persist, load: undefined } as never, { persist: 'cache' })
-    const key = keyOf(t, THREAD)
-    await t.until(products(t, 0).set(key, 'value'))
-    await t.run('2s')
-    for (const index of t.meshes.keys()) t.crash(index)
-    for (const index of t.meshes.keys()) t.restart(index)
-    await t.run('8s')
-    expect(await t.until(products(t, 1).get(key))).toBe(value)
-  })
+  ])(
+    'writes the cache to its disk if the applications declare it with persist: %s',
+    { tags: ['long'] },
+    async (persist, value) => {
+      const { t } = await startMesh(3, { persist, load: undefined } as never, { persist: 'cache' })
+      const key = keyOf(t, THREAD)
+      await t.until(products(t, 0).set(key, 'value'))
+      await t.run('2s')
+      for (const index of t.meshes.keys()) t.crash(index)
+      for (const index of t.meshes.keys()) t.restart(index)
+      await t.run('8s')
+      expect(await t.until(products(t, 1).get(key))).toBe(value)
+    }
+  )
 })

@@ -35,7 +35,9 @@ async function drain(): Promise<void> {
   for (let turn = 0; turn <= BURST; turn++) await nextTurn()
 }
 
-it('a burst of another process makes no long turn, and no endless queue, and its subscribers are disconnected', async () => {
+it('a burst of another process makes no long turn, and no endless queue, and its subscribers are disconnected', {
+  tags: ['long']
+}, async () => {
   const { counts, topic } = slowServer()
   for (let i = 0; i < BURST; i++) topic.publish(MESSAGE)
   await nextTurn()

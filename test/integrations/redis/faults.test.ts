@@ -101,7 +101,7 @@ describe('RENAME', () => {
     expect(await send(`EXISTS ${source}`)).toBe(1)
   })
 
-  it('with NX loses no item, whenever others write both keys', async () => {
+  it('with NX loses no item, whenever others write both keys', { tags: ['long'] }, async () => {
     const { t, connect } = await serverOfThree(10)
     const send = connect()
     const other = serverAt(t, 2)()

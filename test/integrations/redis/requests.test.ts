@@ -23,7 +23,7 @@ const read = (text: string): string[][] => {
 }
 
 describe('the reader of requests', () => {
-  it('reads the same requests, however the stream is divided', () => {
+  it('reads the same requests, however the stream is divided', { tags: ['long'] }, () => {
     const argument = fc.oneof(fc.uint8Array({ maxLength: 40 }), fc.constant(Buffer.alloc(70_000, '\r\n')))
     const request = fc.array(argument, { minLength: 1, maxLength: 6 })
     fc.assert(

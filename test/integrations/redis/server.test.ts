@@ -253,7 +253,7 @@ describe('a client that asks for too much', () => {
     ])
   })
 
-  it('cannot name a large set again and again', async () => {
+  it('cannot name a large set again and again', { tags: ['long'] }, async () => {
     await redis.sadd('large set', LARGE)
     await expect(redis.sunion(Array(3).fill('large set'))).rejects.toThrow(/^ERR these sets have more than .* bytes/)
     await redis.del('large set')

@@ -95,7 +95,7 @@ it('a part moves from one list or set to another, and a list turns around', asyn
   expect(await redis.llen('jobs')).toBe(2)
 })
 
-it('a part stays where it is if its target is full', async () => {
+it('a part stays where it is if its target is full', { tags: ['long'] }, async () => {
   const parts = Array.from({ length: 2 ** 16 }, (_, i) => String(i))
   await mesh.cache('redis').set('full list', Array(parts.length).fill(Buffer.from('a')))
   await mesh.cache('redis').set('full set', new Set(parts))

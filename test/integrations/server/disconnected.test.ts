@@ -6,7 +6,9 @@ import { createMesh } from '../../../lib/index.ts'
 import { serveMemcached } from '../../../lib/integrations/memcached.ts'
 import { serveRedis } from '../../../lib/integrations/redis.ts'
 
-it('refuses new clients while the commands of many disconnected ones wait, and runs all of those', async () => {
+it('refuses new clients while the commands of many disconnected ones wait, and runs all of those', {
+  tags: ['long']
+}, async () => {
   const mesh = await createMesh({ name: 'gone', listen: false, log: false })
   const server = await serveMemcached(mesh, { port: 0, insecure: true })
   onTestFinished(async () => {

@@ -46,7 +46,7 @@ describe('hostile inputs', () => {
     expect([first.accepted, first.refused]).toEqual([second.accepted, second.refused])
   })
 
-  it('can be replayed from hex', async () => {
+  it('can be replayed from hex', { tags: ['long'] }, async () => {
     expect(await replay('key', Uint8Array.from(Buffer.from('sab', 'utf16le')))).toBe('accepted')
     expect(await replay('key', Uint8Array.from(Buffer.from('xab', 'utf16le')))).toBe('refused')
     await expect(replay('kex', new Uint8Array())).rejects.toThrow(/no decoder 'kex'/)
@@ -71,7 +71,7 @@ describe('messages', () => {
 })
 
 describe('the allocation meter', () => {
-  it('counts memory in the heap and outside of it, even if it is garbage already', () => {
+  it('counts memory in the heap and outside of it, even if it is garbage already', { tags: ['long'] }, () => {
     const meter = new AllocationMeter()
     const kept: unknown[] = []
     meter.clean()
@@ -110,7 +110,7 @@ describe('the fuzzer finds', () => {
     }
   )
 
-  it('a frame decoder that throws an undocumented error', async () => {
+  it('a frame decoder that throws an undocumented error', { tags: ['long'] }, async () => {
     const { text } = ByteReader.prototype
     vi.spyOn(ByteReader.prototype, 'text').mockImplementation(function (this: ByteReader, max, field) {
       const decoded = text.call(this, max, field)
@@ -142,7 +142,7 @@ describe('the fuzzer finds', () => {
     expect(await messageOfFailure({ ...decoder, read })).toMatch(/encoded differently/)
   })
 
-  it('a stream reader that loses a byte of a long piece', async () => {
+  it('a stream reader that loses a byte of a long piece', { tags: ['long'] }, async () => {
     const { push } = FrameReader.prototype
     vi.spyOn(FrameReader.prototype, 'push').mockImplementation(function (this: FrameReader, piece, wanted) {
       return push.call(this, piece.length > 58 ? piece.subarray(1) : piece, wanted)

@@ -103,7 +103,9 @@ describe('commands', () => {
   })
 })
 
-it('a rolling deploy switches the option on and off, without a lost value or a warning', async () => {
+it('a rolling deploy switches the option on and off, without a lost value or a warning', {
+  tags: ['long']
+}, async () => {
   const warnings: string[] = []
   const warn = (_: object, message: string) => void warnings.push(message)
   const log = { debug: () => {}, info: () => {}, warn, error: warn }

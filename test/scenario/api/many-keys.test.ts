@@ -131,7 +131,7 @@ describe('the later batches of a write', () => {
   })
 })
 
-it('many calls of warm share the keys under way', async () => {
+it('many calls of warm share the keys under way', { tags: ['long'] }, async () => {
   const { t, cache } = await withOrigin(9711, { loadConcurrency: 1_000 })
   let taken = 0
   function* counted(name: string): Iterable<string> {

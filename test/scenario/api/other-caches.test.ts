@@ -45,7 +45,7 @@ it.each([
   }
 )
 
-it('a cache at its maxBytes leaves the backups of another one alone', async () => {
+it('a cache at its maxBytes leaves the backups of another one alone', { tags: ['long'] }, async () => {
   // Member 0 is alone on its host, so it is the backup of all others.
   const t = await formed(6, { seed: 9_201, start, options: index => ({ host: index === 0 ? 'a' : 'b' }) })
   await t.until(sessions(t, 0).setMany(KEYS.map(key => [key, 1])))

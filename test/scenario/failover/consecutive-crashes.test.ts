@@ -4,7 +4,9 @@ import { formed, mesh, products, times, withProducts } from '../../support/scena
 
 const KEYS = times(400, i => `key-${i}`)
 
-it('members that crash one after the other lose no values, because new backups get their copies in time', async () => {
+it('members that crash one after the other lose no values, because new backups get their copies in time', {
+  tags: ['long']
+}, async () => {
   const t = await withProducts(5, 8200, { backups: 1 })
   const written = KEYS.map(key => [key, `value of ${key}`] as const)
   await t.until(products<string>(t, 4).setMany(written))

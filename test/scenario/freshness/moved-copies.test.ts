@@ -52,7 +52,9 @@ describe.each([
   ['leaves', undefined, leave],
   ['joins', leave, join]
 ])('when a member %s', (_, before, change) => {
-  it('the copies of the keys that stay answer on, and those of the others are void until they are revalidated', async () => {
+  it('the copies of the keys that stay answer on, and those of the others are void until they are revalidated', {
+    tags: ['long']
+  }, async () => {
     plant(Revalidator.prototype, 'schedule', () => {})
     const t = await withCopies(12_300, before)
     const primariesBefore = replicasOf(t, KEYS, { by: READER })

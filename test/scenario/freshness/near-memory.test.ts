@@ -99,7 +99,7 @@ describe('near copies', () => {
     expect(await sourceOf(t, SMALL, key as string)).toBe('primary')
   })
 
-  it('do not pile up after they have expired, although there is room', async () => {
+  it('do not pile up after they have expired, although there is room', { tags: ['long'] }, async () => {
     const t = await withProducts(2, 12_205, { backups: 0, ttl: '1s' })
     const keys = times(6_000, i => `key ${i}`)
     for (let from = 0; from < keys.length; from += 200) {

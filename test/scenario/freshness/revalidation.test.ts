@@ -46,7 +46,7 @@ it.each<[string, (t: Cluster) => unknown]>([
   ['the holder has stalled', t => stall(t, READER)],
   ['the holder was cut off', cutOff],
   ['a link was closed', t => t.disconnect(READER, PRIMARY)]
-])('all copies answer again after %s, and no value is fetched', async (_, fault) => {
+])('all copies answer again after %s, and no value is fetched', { tags: ['long'] }, async (_, fault) => {
   const t = await withCopies(13_300)
   const sent = spyOnMessages(t, READER)
   await fault(t)
@@ -63,7 +63,7 @@ describe('a copy whose holder has missed', () => {
     ['a `touch`, which keeps the version', (cache, key) => cache.touch(key, '2h')],
     ['a `clear`', cache => cache.clear()],
     ['an invalidated tag', cache => cache.invalidateTag('tag')]
-  ])('%s is not revalidated', async (_, change) => {
+  ])('%s is not revalidated', { tags: ['long'] }, async (_, change) => {
     const t = await withCopies(13_301)
     const key = keysOf(t, PRIMARY, 1)[0] as string
     t.cut([READER], [0, 1, 2])

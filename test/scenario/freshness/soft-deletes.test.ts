@@ -254,7 +254,7 @@ describe('a soft clear', () => {
     expect(entries.map(entry => entry?.stale)).toEqual(KEYS.map(() => true))
   })
 
-  withSeeds('misses no key while members are replaced', { from: 1140, count: 8 }, async seed => {
+  withSeeds('misses no key while members are replaced', { from: 1140, count: 8, isLong: true }, async seed => {
     const { t, cache } = await startMesh(seed, { staleIfError: '10m' })
     const missed: string[] = []
     const endMs = t.now + 2_000

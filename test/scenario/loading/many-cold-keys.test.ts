@@ -26,7 +26,9 @@ function startMesh(seed: number, size: number, loaders: readonly number[]): Prom
 const getRows = (t: Cluster, by: number, name: string, count: number): Promise<unknown> =>
   products<string>(t, by).getMany(times(count, i => `${name}-${i}`))
 
-it('a burst of single reads of different missing keys succeeds, however few calls the origin takes', async () => {
+it('a burst of single reads of different missing keys succeeds, however few calls the origin takes', {
+  tags: ['long']
+}, async () => {
   const t = await startMesh(
     8902,
     10,

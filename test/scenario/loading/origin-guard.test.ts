@@ -107,7 +107,7 @@ describe('concurrent calls of the origin', () => {
     expect(t.meshes.map(member => member.stats().loadsQueued)).toEqual([0, 0, 0, 0, 0])
   })
 
-  it('can nearly all come from one member if the others load nothing', async () => {
+  it('can nearly all come from one member if the others load nothing', { tags: ['long'] }, async () => {
     const { t, origin } = await startMesh(5, 905)
     const cache = CACHES.find(name => coordinatorOf(t, name) !== 2) as string
     const handle = mesh(t, 2).cache(cache)

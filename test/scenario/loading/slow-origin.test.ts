@@ -23,16 +23,20 @@ async function withOrigin(size: number, options: Omit<CacheOptions<string, strin
   return { t, origin }
 }
 
-it.each(Object.entries(FAULTS))('one more load serves all if the primary %s late in a slow load', async (_, fault) => {
-  const { t, origin } = await withOrigin(6, { ttl: '1h' })
-  const key = keyOf(t, 0)
-  origin.takesMs = 9_000
-  const reads = Promise.all(times(5, i => products(t, i + 1).get(key)))
-  await t.run('6s')
-  fault(t)
-  expect(await t.until(reads)).toEqual(times(5, () => `row ${key}`))
-  expect(origin.calls).toBe(2)
-})
+it.each(Object.entries(FAULTS))(
+  'one more load serves all if the primary %s late in a slow load',
+  { tags: ['long'] },
+  async (_, fault) => {
+    const { t, origin } = await withOrigin(6, { ttl: '1h' })
+    const key = keyOf(t, 0)
+    origin.takesMs = 9_000
+    const reads = Promise.all(times(5, i => products(t, i + 1).get(key)))
+    await t.run('6s')
+    fault(t)
+    expect(await t.until(reads)).toEqual(times(5, () => `row ${key}`))
+    expect(origin.calls).toBe(2)
+  }
+)
 
 it.each(Object.entries(FAULTS))('staleIfError holds if the primary %s while the origin hangs', async (_, fault) => {
   const { t, origin } = await withOrigin(6, { ttl: '1s', staleIfError: '1h' })

@@ -114,7 +114,7 @@ describe('a paused machine whose clocks stopped', () => {
     expect(memberCounts(t)).toEqual([4, 4, 4, 4])
   })
 
-  it('is ready afterwards, although most of the others have departed meanwhile', async () => {
+  it('is ready afterwards, although most of the others have departed meanwhile', { tags: ['long'] }, async () => {
     const t = await formed(5, { seed: 5_212, start })
     await pauseMachines(t, [0], 2 * MINUTE_MS, async () => {
       for (const member of [2, 3, 4]) t.crash(member)
@@ -135,22 +135,26 @@ describe('a paused machine whose clocks stopped', () => {
 })
 
 describe('a machine with a wrong wall clock', () => {
-  it.each([1, 3])('takes over the clock of the %i members that it joins, and does not move it', async size => {
-    for (const offMs of [-50 * 365 * DAY_MS, -10 * MINUTE_MS, 10 * MINUTE_MS, 3 * DAY_MS]) {
-      const t = cluster(size + 1, { seed: 5_220, start })
-      t.crash(size)
-      await t.run('4s')
-      await t.until(writeAll(t, 0, 'v'))
-      const clockMs = (): number => t.partsOf(0).meshClock.now() - t.now
-      const beforeMs = clockMs()
-      startsOffMs.set(`member-${size}`, offMs)
-      t.restart(size)
-      await t.world.run(4_000)
-      await check(t, 'v')
-      expect(clockMs() - beforeMs).toBeLessThan(10)
-      expect(t.meshes.map(member => member.stats().linksRefusedTotal)).toEqual(times(size + 1, () => 0))
+  it.each([1, 3])(
+    'takes over the clock of the %i members that it joins, and does not move it',
+    { tags: ['long'] },
+    async size => {
+      for (const offMs of [-50 * 365 * DAY_MS, -10 * MINUTE_MS, 10 * MINUTE_MS, 3 * DAY_MS]) {
+        const t = cluster(size + 1, { seed: 5_220, start })
+        t.crash(size)
+        await t.run('4s')
+        await t.until(writeAll(t, 0, 'v'))
+        const clockMs = (): number => t.partsOf(0).meshClock.now() - t.now
+        const beforeMs = clockMs()
+        startsOffMs.set(`member-${size}`, offMs)
+        t.restart(size)
+        await t.world.run(4_000)
+        await check(t, 'v')
+        expect(clockMs() - beforeMs).toBeLessThan(10)
+        expect(t.meshes.map(member => member.stats().linksRefusedTotal)).toEqual(times(size + 1, () => 0))
+      }
     }
-  })
+  )
 
   it.each([30_000, 5 * MINUTE_MS])(
     'gives the clock of the mesh to the thread of a process (%i ms off)',
@@ -335,7 +339,9 @@ describe('a process that has run apart, with a wrong clock', () => {
     await check(t, 'v')
   })
 
-  it('does not move the clock of members that have begun the mesh, and have made no version', async () => {
+  it('does not move the clock of members that have begun the mesh, and have made no version', {
+    tags: ['long']
+  }, async () => {
     // Only some starts leave a member that has neither joined a mesh that serves nor begun an epoch.
     for (const seed of times(12, i => 5_243 + i)) {
       const t = cluster(3, { seed })

@@ -19,7 +19,7 @@ async function brokenPath(breakPath: (t: Cluster) => void, seed = 31): Promise<{
   return { t, departed }
 }
 
-it('no member is declared dead if one path is broken in one direction', async () => {
+it('no member is declared dead if one path is broken in one direction', { tags: ['long'] }, async () => {
   const { t, departed } = await brokenPath(t => t.cutOneWay([0], [1]))
   expect(departed).toEqual([])
   expect(t.meshes.map(mesh => mesh.members.length)).toEqual([4, 4, 4, 4])
@@ -33,7 +33,7 @@ it('no member is declared dead if one path is broken, and its ends link again la
   expect(t.isLinked).toBe(true)
 })
 
-it('a member behind a broken path is declared dead if no other member hears it', async () => {
+it('a member behind a broken path is declared dead if no other member hears it', { tags: ['long'] }, async () => {
   const { handleProbeReply } = FailureDetector.prototype
   vi.spyOn(FailureDetector.prototype, 'handleProbeReply').mockImplementation(function (
     this: FailureDetector,

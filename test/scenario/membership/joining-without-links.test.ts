@@ -52,7 +52,9 @@ it('a newcomer without a link to a reader causes no load, because the previous p
   expect(calls).toBe(0)
 })
 
-it('a newcomer that hears only from a client loads no key whose value another member has', async () => {
+it('a newcomer that hears only from a client loads no key whose value another member has', {
+  tags: ['long']
+}, async () => {
   let calls = 0
   const load = async (key: string): Promise<string> => {
     calls++

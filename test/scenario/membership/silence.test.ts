@@ -18,6 +18,7 @@ describe('the smaller side of a split, with minMembers', () => {
     [7, 4, [0, 1, 2]]
   ])(
     'confirms no write that the others replace (%i members, at least %i, cut off: %j)',
+    { tags: ['long'] },
     async (size, minMembers, cut) => {
       const t = await formed(size, { seed: 21 + size, options: { minMembers }, start })
       const others = times(size, i => i).filter(i => !cut.includes(i))
@@ -139,13 +140,17 @@ it.each([
   [4, 2, 1],
   [6, 5, 1],
   [6, 3, 0]
-])('of %i members, %i leave at once, and no value is lost (backups: %i)', async (size, leaving, backups) => {
-  const t = await withProducts(size, 41, { backups })
-  const keys = times(200, i => `key-${i}`)
-  await t.until(products(t, 0).setMany(keys.map(key => [key, key])))
-  await t.run('2s')
-  const left = await t.until(Promise.all(times(leaving, index => mesh(t, index).leave())))
-  for (let index = 0; index < leaving; index++) t.crash(index)
-  expect(left.map(({ remaining }) => remaining.records)).toEqual(times(leaving, () => 0))
-  expect(await t.until(products(t, size - 1).getMany(keys))).toEqual(keys)
-})
+])(
+  'of %i members, %i leave at once, and no value is lost (backups: %i)',
+  { tags: ['long'] },
+  async (size, leaving, backups) => {
+    const t = await withProducts(size, 41, { backups })
+    const keys = times(200, i => `key-${i}`)
+    await t.until(products(t, 0).setMany(keys.map(key => [key, key])))
+    await t.run('2s')
+    const left = await t.until(Promise.all(times(leaving, index => mesh(t, index).leave())))
+    for (let index = 0; index < leaving; index++) t.crash(index)
+    expect(left.map(({ remaining }) => remaining.records)).toEqual(times(leaving, () => 0))
+    expect(await t.until(products(t, size - 1).getMany(keys))).toEqual(keys)
+  }
+)

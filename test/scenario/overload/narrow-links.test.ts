@@ -118,7 +118,7 @@ it('one warning names the peer if writes exceed the link', async () => {
   expect(await warningsOf(t, () => products(t, 0).set(keyOf(t, 1), MEGABYTE))).toMatchObject([LATE])
 })
 
-it('one warning names the peer if a narrow link sends reads to the origin', async () => {
+it('one warning names the peer if a narrow link sends reads to the origin', { tags: ['long'] }, async () => {
   const t = await withProducts(2, 10, { backups: 0, load: () => MEGABYTE }, ROOMY)
   const keys = keysOf(t, 1, 5)
   await t.until(products(t, 1).getMany(keys))
@@ -183,14 +183,18 @@ it('all links stay while pings wait behind the messages of a topic', async () =>
 it.each([
   [0, 1],
   [1, 0]
-])('the messages of a topic do not hide that the path from %i to %i is broken', async (from, to) => {
-  const t = await withProducts(3, 16)
-  await flood(t, 1)
-  t.cutOneWay([from], [to])
-  // The second of silence begins only with the next ping of this peer, and the peers are pinged in turn.
-  await flood(t, 3)
-  expect(mesh(t, 0).members.filter(({ relay }) => relay !== undefined)).toHaveLength(1)
-})
+])(
+  'the messages of a topic do not hide that the path from %i to %i is broken',
+  { tags: ['long'] },
+  async (from, to) => {
+    const t = await withProducts(3, 16)
+    await flood(t, 1)
+    t.cutOneWay([from], [to])
+    // The second of silence begins only with the next ping of this peer, and the peers are pinged in turn.
+    await flood(t, 3)
+    expect(mesh(t, 0).members.filter(({ relay }) => relay !== undefined)).toHaveLength(1)
+  }
+)
 
 /** Makes calls at a steady rate, whether or not earlier ones have completed. The outcomes come when all have. */
 async function steadily(t: Cluster, perSecond: number, seconds: number, call: (i: number) => Promise<unknown>) {

@@ -47,12 +47,16 @@ it.each([
   ['all members take 120 ms', [120, 120, 120, 120]],
   ['all members take 400 ms', [400, 400, 400, 400]],
   ['one member takes 200 ms', [200, 0, 0, 0]]
-])('of the reads of cached keys, one in fifty at most calls the loader if %s', async (_, msPerTurn) => {
-  const { t, loads } = await meshWithCachedKeys(8450)
-  for (const [index, ms] of msPerTurn.entries()) t.slow(index, ms)
-  const { length } = await readFor(t, 5, MEMBERS)
-  expect(loads()).toBeLessThanOrEqual(length / 50)
-})
+])(
+  'of the reads of cached keys, one in fifty at most calls the loader if %s',
+  { tags: ['long'] },
+  async (_, msPerTurn) => {
+    const { t, loads } = await meshWithCachedKeys(8450)
+    for (const [index, ms] of msPerTurn.entries()) t.slow(index, ms)
+    const { length } = await readFor(t, 5, MEMBERS)
+    expect(loads()).toBeLessThanOrEqual(length / 50)
+  }
+)
 
 /** Each page reads ten keys, and then blocks the process for at least so long. Returns the number of reads. */
 async function renderPages(t: Cluster, index: number, msPerPage: number, untilMs: number): Promise<number> {
@@ -82,27 +86,35 @@ it.each([
   ['is killed', (t: Cluster) => t.crash(0)],
   ['is frozen', (t: Cluster) => t.pause(0)],
   ['loses its power', (t: Cluster) => t.losePower(0)]
-])('of the reads with a loader, 99 in 100 take less than 200 ms after a member %s', async (_, fail) => {
-  const { t } = await meshWithCachedKeys(8460)
-  fail(t)
-  const tookMs = await readFor(t, 6, [1, 2, 3])
-  expect(tookMs.filter(ms => ms >= 200).length).toBeLessThanOrEqual(tookMs.length / 100)
-})
+])(
+  'of the reads with a loader, 99 in 100 take less than 200 ms after a member %s',
+  { tags: ['long'] },
+  async (_, fail) => {
+    const { t } = await meshWithCachedKeys(8460)
+    fail(t)
+    const tookMs = await readFor(t, 6, [1, 2, 3])
+    expect(tookMs.filter(ms => ms >= 200).length).toBeLessThanOrEqual(tookMs.length / 100)
+  }
+)
 
 it.each([
   [3, 4],
   [3, 1],
   [1, 4]
-])('99 in 100 take less than 350 ms if the frozen member was blocked for %s s, %s s before', async (blocked, ran) => {
-  const { t } = await meshWithCachedKeys(8470)
-  t.pause(0)
-  await readFor(t, blocked, [1, 2, 3])
-  t.resume(0)
-  await readFor(t, ran, [1, 2, 3])
-  t.pause(0)
-  const tookMs = await readFor(t, 6, [1, 2, 3])
-  expect(tookMs.filter(ms => ms >= 350).length).toBeLessThanOrEqual(tookMs.length / 100)
-})
+])(
+  '99 in 100 take less than 350 ms if the frozen member was blocked for %s s, %s s before',
+  { tags: ['long'] },
+  async (blocked, ran) => {
+    const { t } = await meshWithCachedKeys(8470)
+    t.pause(0)
+    await readFor(t, blocked, [1, 2, 3])
+    t.resume(0)
+    await readFor(t, ran, [1, 2, 3])
+    t.pause(0)
+    const tookMs = await readFor(t, 6, [1, 2, 3])
+    expect(tookMs.filter(ms => ms >= 350).length).toBeLessThanOrEqual(tookMs.length / 100)
+  }
+)
 
 it('a backup that is known to be slow gets more time if the primary is silent', { tags: ['long'] }, async () => {
   let loads = 0

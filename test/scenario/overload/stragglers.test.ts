@@ -53,7 +53,9 @@ function keyHeldBy(t: Cluster, ...members: readonly number[]): string {
 }
 
 describe('a member is a straggler', () => {
-  it('for all members while it has hiccups, even without any calls, and recovers by itself', async () => {
+  it('for all members while it has hiccups, even without any calls, and recovers by itself', {
+    tags: ['long']
+  }, async () => {
     const { t } = await meshWithLoader(4, 1440)
     const views: boolean[] = []
     mesh(t, 1).on('view', members => views.push(members.some(({ straggler }) => straggler)))
@@ -66,7 +68,7 @@ describe('a member is a straggler', () => {
     expect(views).toEqual([true, false])
   })
 
-  it.each([200, 1_000, 2_000])('not after a single pause of %i ms', async ms => {
+  it.each([200, 1_000, 2_000])('not after a single pause of %i ms', { tags: ['long'] }, async ms => {
     const { t } = await meshWithLoader(4, 1441)
     const seen = new Set<number>()
     t.world.onStep = () => {
@@ -84,11 +86,15 @@ describe('a member is a straggler', () => {
     { size: 4, slow: [0, 1], stragglers: [] },
     { size: 8, slow: [0, 1], stragglers: [0, 1] },
     { size: 8, slow: [0, 1, 2], stragglers: [] }
-  ])('only if few are slow: $slow of $size make $stragglers', async ({ size, slow, stragglers }) => {
-    const { t } = await meshWithLoader(size, 1442)
-    await overload(t, ...slow)
-    expect(stragglersSeenBy(t, size - 1)).toEqual(stragglers)
-  })
+  ])(
+    'only if few are slow: $slow of $size make $stragglers',
+    { tags: ['long'] },
+    async ({ size, slow, stragglers }) => {
+      const { t } = await meshWithLoader(size, 1442)
+      await overload(t, ...slow)
+      expect(stragglersSeenBy(t, size - 1)).toEqual(stragglers)
+    }
+  )
 
   it('not if all members with keys are slow, however many clients are prompt', async () => {
     const { t } = await meshWithLoader(8, 1443, {}, [1, 1, 0, 0, 0, 0, 0, 0])
@@ -199,7 +205,7 @@ describe('the keys of a straggler', () => {
     ['the cache has no backups', { backups: 0 }, [0]],
     ['writes do not wait for the backups', { backupAcks: 0 }, [0]],
     ['their backup is a straggler too', {}, [0, 1]]
-  ])('are still requested from it if %s', async (_, options, slow) => {
+  ])('are still requested from it if %s', { tags: ['long'] }, async (_, options, slow) => {
     const { t } = await meshWithLoader(8, 1453, options)
     const key = keyHeldBy(t, 0, 1)
     await t.until(products(t, 1).set(key, 'stored'))

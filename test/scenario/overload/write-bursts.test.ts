@@ -23,7 +23,7 @@ it('20,000 changes of one key are made once each, in the order of their calls', 
   expect(counts.findIndex(({ value }, i) => value !== i + 1)).toBe(-1)
 })
 
-it('a member that leaves sends its waiting writes first', async () => {
+it('a member that leaves sends its waiting writes first', { tags: ['long'] }, async () => {
   const { t, writes } = await burst(9301)
   await t.until(Promise.all([writes, mesh(t, 0).leave()]))
   expect(await t.until(products(t, 2).size())).toBe(40)
@@ -75,7 +75,9 @@ it('a write that the origin has already passes the waiting ones', { tags: ['long
   expect(ended).toBe(60)
 })
 
-it('a write does not pass a waiting one of its key if this member has become the primary', async () => {
+it('a write does not pass a waiting one of its key if this member has become the primary', {
+  tags: ['long']
+}, async () => {
   const t = await withProducts(3, 9306, { backups: 0 }, { options: () => ({ memory: '400mb' }) })
   const keys = keysOf(t, 1, 60)
   t.pause(1)

@@ -51,7 +51,9 @@ it('a member of weight 0 has no last changes, and exits before the slow member',
   expect(mesh(t, 0).state).toBe('leaving')
 })
 
-it('gets no old value from a slow member that has made room for the last changes of another one', async () => {
+it('gets no old value from a slow member that has made room for the last changes of another one', {
+  tags: ['long']
+}, async () => {
   const { t } = await withSlowWriter(4, { options: index => (index === 0 ? { memory: '1mb' } : {}) }, 0)
   const keys = times(2_400, i => `key-${i}`).filter(key => primaryOfKey(t, key) === 0)
   await t.until(products(t, 0).setMany(keys.map(key => [key, 'old'.padEnd(1_000)])))
@@ -86,7 +88,7 @@ describe('after the last primary has changed keys of which the slow member still
     return t.until(products(t, 2).getMany(keys))
   }
 
-  it('gets all new values, also if they need several batches', async () => {
+  it('gets all new values, also if they need several batches', { tags: ['long'] }, async () => {
     const value = 'new'.repeat(400)
     const found = await successorAfter(t => products(t, 1).setMany(KEYS.map(key => [key, value])))
     expect(new Set(found)).toEqual(new Set([value]))

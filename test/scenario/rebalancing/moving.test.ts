@@ -71,7 +71,7 @@ it('a looked-up record survives the crash of a stalled backup and of the new pri
   expect(await t.until(Promise.all(keys.map(key => numbers(t, 0).get(key))))).toEqual(keys.map((_, i) => i))
 })
 
-it('the last member with records gives them to one that is still joining', async () => {
+it('the last member with records gives them to one that is still joining', { tags: ['long'] }, async () => {
   for (let leaveAfterMs = 5; leaveAfterMs < 100; leaveAfterMs += 10) {
     const t = cluster(2, { seed: 8, start: mesh => void mesh.cache<number>('numbers', { ttl: '1h' }) })
     t.crash(1)

@@ -37,7 +37,9 @@ it('a newcomer has the records before it has the partitions', { tags: ['long'] }
   expect(await t.until(products(t, 2).getMany(KEYS))).toEqual(VALUES)
 })
 
-it('a newcomer that is blocked while it takes its partitions causes no call of the origin', async () => {
+it('a newcomer that is blocked while it takes its partitions causes no call of the origin', {
+  tags: ['long']
+}, async () => {
   const load = vi.fn((key: string) => `row ${key}`)
   const t = await withProducts(3, 9610, { load, backups: 0 })
   const readAll = () => Promise.all(KEYS.map(key => products(t, 0).get(key)))
@@ -186,6 +188,7 @@ it('a member that leaves has copied its records before, so that nobody has to fe
 
 it.each(['500ms', '1500ms', '3500ms'] as const)(
   'the last member with the values leaves when its successor is ready, %s after a machine was lost',
+  { tags: ['long'] },
   async since => {
     const t = await withProducts(3, 9610)
     await t.until(mesh(t, 2).leave())

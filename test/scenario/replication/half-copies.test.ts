@@ -60,7 +60,9 @@ it('a write that a backup has confirmed survives the crash of its primary while 
   expect(values).toEqual(partitions.map(() => 'new'))
 })
 
-it('a leave loses no value if the next primary has a half copy, and has heard of an invalidated tag', async () => {
+it('a leave loses no value if the next primary has a half copy, and has heard of an invalidated tag', {
+  tags: ['long']
+}, async () => {
   const t = await withProducts(3, 1, { backups: 0 }, { options: { memory: '64mb', transferRate: '1mb' } })
   const partitions = times(24, partition => keysOfOnePartition('sim', 'products', 41, partition))
   for (const [tagged, ...keys] of partitions) {

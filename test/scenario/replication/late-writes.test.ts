@@ -54,6 +54,7 @@ const CASES = [3, 4, 5].flatMap(size =>
 
 it.each(CASES)(
   'a late write replaces nothing: $size members, backupAcks $backupAcks, $asleepS s, a backup has it: $isCopied',
+  { tags: ['long'] },
   async ({ size, backupAcks, asleepS, isCopied }) => {
     const start = (member: Mesh): void => {
       member.cache<string[]>('products', { ttl: '1h', backups: 2 })

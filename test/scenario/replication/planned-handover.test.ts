@@ -29,7 +29,7 @@ describe('while a takeover waits for a frozen member, the successor', () => {
     for (const { promise } of reads) expect(await promise).toMatchObject({ value: 'v1', from: 'primary' })
   })
 
-  it('lets misses and writes wait, because the frozen member may have records', async () => {
+  it('lets misses and writes wait, because the frozen member may have records', { tags: ['long'] }, async () => {
     const { t, stored, missing } = await handOver(13_311)
     const cache = products(t, READER)
     const calls = [cache.get(missing[0] as string, { from: 'primary' }), cache.set(stored[0] as string, 'v2')]

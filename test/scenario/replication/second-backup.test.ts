@@ -273,22 +273,26 @@ it.each([
   expect(await t.until(cache('one').getMany([KEPT, DELETED]))).toEqual(['new', undefined])
 })
 
-it.each([1, 2, 3])('its delete lasts if it begins again with the log of its backup (seed %i)', async seed => {
-  const t = await formed(5, { seed, start, options: { tombstoneTtl: '20s' } })
-  const [primary, first, second] = ranksOf(t)
-  const cache = (name: string) => mesh(t, second).cache<string>(name)
-  await t.until(cache('none').set(UNCOPIED, 'old'))
-  await t.until(cache('two').set(COPIED_TWICE, 'old'))
-  await cutOff(t, [primary, first])
-  await t.until(cache('none').delete(UNCOPIED))
-  await t.until(cache('two').set(COPIED_TWICE, 'new'))
-  // The tombstone expires, and no later change tells the backups of that.
-  await t.run('25s')
-  t.pause(second)
-  await t.run('8s')
-  t.resume(second)
-  await t.run('5s')
-  t.heal()
-  await t.run('10s')
-  expect(await t.until(cache('none').get(UNCOPIED))).toBeUndefined()
-})
+it.each([1, 2, 3])(
+  'its delete lasts if it begins again with the log of its backup (seed %i)',
+  { tags: ['long'] },
+  async seed => {
+    const t = await formed(5, { seed, start, options: { tombstoneTtl: '20s' } })
+    const [primary, first, second] = ranksOf(t)
+    const cache = (name: string) => mesh(t, second).cache<string>(name)
+    await t.until(cache('none').set(UNCOPIED, 'old'))
+    await t.until(cache('two').set(COPIED_TWICE, 'old'))
+    await cutOff(t, [primary, first])
+    await t.until(cache('none').delete(UNCOPIED))
+    await t.until(cache('two').set(COPIED_TWICE, 'new'))
+    // The tombstone expires, and no later change tells the backups of that.
+    await t.run('25s')
+    t.pause(second)
+    await t.run('8s')
+    t.resume(second)
+    await t.run('5s')
+    t.heal()
+    await t.run('10s')
+    expect(await t.until(cache('none').get(UNCOPIED))).toBeUndefined()
+  }
+)

@@ -354,7 +354,7 @@ async function expectNoListReplaced(t: Cluster): Promise<void> {
   expect(all.map(list => list?.slice(0, 2))).toEqual(KEYS.map(() => ['first', 'second']))
 }
 
-it('a member that was left behind does not confirm the other one of its machine', async () => {
+it('a member that was left behind does not confirm the other one of its machine', { tags: ['long'] }, async () => {
   const t = await stallMachine()
   t.resume(0)
   await t.run('1500ms')
@@ -372,7 +372,9 @@ it('a member on the smaller side still doubts its records after it has stalled a
   await expectNoListReplaced(t)
 })
 
-it('a process that starts on the smaller side after a stall doubts the old records that it gets', async () => {
+it('a process that starts on the smaller side after a stall doubts the old records that it gets', {
+  tags: ['long']
+}, async () => {
   const t = await stallMachine()
   for (const index of [0, 1]) t.resume(index)
   await t.run('6s')
@@ -385,33 +387,37 @@ it.each([
   ['the larger side, before the stall ends', 5, 0],
   ['the smaller side, before the stall ends', 4, 0],
   ['the smaller side, before the records are here', 4, 10]
-])('stalled members replace nothing that they have missed: on %s', async (_, size, splitAfterMs) => {
-  const t = await withProducts(size, 1)
-  const [stalled, others] =
-    size === 5
-      ? [[0], [3, 4]]
-      : [
-          [0, 1],
-          [2, 3]
-        ]
-  const keys = times(200, i => `key-${i}`)
-  await t.until(lists(t, 0).setMany(keys.slice(100).map(key => [key, ['first']] as const)))
-  await t.run('2s')
-  for (const index of stalled) t.pause(index)
-  await t.run('8s')
-  await t.until(lists(t, 2).setMany(keys.map(key => [key, ['second']] as const)))
-  for (const index of stalled) t.resume(index)
-  if (splitAfterMs > 0) await t.run(splitAfterMs)
-  t.cut(
-    times(size - 2, index => index),
-    others
-  )
-  await t.run('6s')
-  await t.until(Promise.all(keys.map(key => orOurError(lists(t, 0).update(key, now => [...(now ?? []), 'bolt'])))))
-  t.heal()
-  await t.run('10s')
-  expect((await t.until(lists(t, 2).getMany(keys))).map(list => list?.[0])).toEqual(keys.map(() => 'second'))
-})
+])(
+  'stalled members replace nothing that they have missed: on %s',
+  { tags: ['long'] },
+  async (_, size, splitAfterMs) => {
+    const t = await withProducts(size, 1)
+    const [stalled, others] =
+      size === 5
+        ? [[0], [3, 4]]
+        : [
+            [0, 1],
+            [2, 3]
+          ]
+    const keys = times(200, i => `key-${i}`)
+    await t.until(lists(t, 0).setMany(keys.slice(100).map(key => [key, ['first']] as const)))
+    await t.run('2s')
+    for (const index of stalled) t.pause(index)
+    await t.run('8s')
+    await t.until(lists(t, 2).setMany(keys.map(key => [key, ['second']] as const)))
+    for (const index of stalled) t.resume(index)
+    if (splitAfterMs > 0) await t.run(splitAfterMs)
+    t.cut(
+      times(size - 2, index => index),
+      others
+    )
+    await t.run('6s')
+    await t.until(Promise.all(keys.map(key => orOurError(lists(t, 0).update(key, now => [...(now ?? []), 'bolt'])))))
+    t.heal()
+    await t.run('10s')
+    expect((await t.until(lists(t, 2).getMany(keys))).map(list => list?.[0])).toEqual(keys.map(() => 'second'))
+  }
+)
 
 it('a member trusts its records if the other one is lost more than 10 s after its stall', async () => {
   const t = await startWithLists(2, 1)

@@ -45,7 +45,7 @@ const writeWithLongTimeout = async (t: Cluster): Promise<void> => {
 }
 
 describe('a key written during a split', () => {
-  it('has the later value in all members', async () => {
+  it('has the later value in all members', { tags: ['long'] }, async () => {
     expect(await valuesAfterSplit('latest', writeOnBothSides)).toEqual(new Set(['["bread","eggs"]']))
   })
 
@@ -96,7 +96,7 @@ describe('a key written during a split', () => {
   it.each([
     ['throws', throwingMerge],
     ['returns a promise', laterMerge]
-  ])('has the later value if the merge function %s', async (_, merge) => {
+  ])('has the later value if the merge function %s', { tags: ['long'] }, async (_, merge) => {
     expect(await valuesAfterSplit(merge, writeOnBothSides)).toEqual(new Set(['["bread","eggs"]']))
   })
 })

@@ -49,7 +49,7 @@ it.each([
     options: POD_OF_TWO,
     cut: (t: Cluster) => stopProxy(t, [0, 1], [2, 3, 4])
   }
-])('a member loses no item of a cart while $cause', async ({ cut, options = {} }) => {
+])('a member loses no item of a cart while $cause', { tags: ['long'] }, async ({ cut, options = {} }) => {
   const t = await startWithCarts(5, { seed: 1451, options })
   cut(t)
   const updates = addDesks(t)

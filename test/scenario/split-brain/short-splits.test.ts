@@ -41,6 +41,7 @@ async function untilAllAreSeen(t: Cluster): Promise<void> {
 
 it.each([1, 2, 3, 4, 5])(
   'all members answer reads at once when one is back, and soon with the new values (seed %i)',
+  { tags: ['long'] },
   async seed => {
     const t = await startWithNumbers(4, seed)
     await untilLastIsDead(t)

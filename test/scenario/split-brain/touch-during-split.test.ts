@@ -28,13 +28,13 @@ async function sessionCount(t: Cluster, by: number): Promise<number> {
   return (await t.until(sessions(t, by).getMany(KEYS))).filter(value => value === 'here').length
 }
 
-it('an extended session outlasts its old TTL', async () => {
+it('an extended session outlasts its old TTL', { tags: ['long'] }, async () => {
   const t = await touchDuringSplit('1h')
   await t.run('2m')
   expect([await sessionCount(t, 0), await sessionCount(t, 3)]).toEqual([200, 200])
 })
 
-it('a shortened session expires before its old TTL', async () => {
+it('a shortened session expires before its old TTL', { tags: ['long'] }, async () => {
   const t = await touchDuringSplit('15s')
   await t.run('10s')
   expect([await sessionCount(t, 0), await sessionCount(t, 3)]).toEqual([0, 0])

@@ -157,7 +157,7 @@ describe('a split', () => {
     expect(serving(t).flatMap(index => changes[index])).toEqual([])
   })
 
-  it('is not won by a smaller side that loses the others one by one', async () => {
+  it('is not won by a smaller side that loses the others one by one', { tags: ['long'] }, async () => {
     const t = await withWitness(5, 15_122)
     t.cut([0, 1], [2], 'refuse')
     t.cut([0, 1], [3, 4])

@@ -5,7 +5,9 @@ import { derivedSecrets, meshKeys } from '../../../lib/adapters/mesh-keys.ts'
 const OLD = 'an old secret of thirty-two bytes'
 const NEW = 'a new secret of thirty-two bytes.'
 
-it('everybody with the same secret gets the same string, and each purpose and mesh has its own', async () => {
+it('everybody with the same secret gets the same string, and each purpose and mesh has its own', {
+  tags: ['long']
+}, async () => {
   const [text] = await derivedSecrets('page', 'shop', [OLD])
   expect(text).toMatch(/^[0-9a-f]{32}$/)
   expect(await derivedSecrets('page', 'shop', [NEW, OLD])).toEqual([expect.not.stringMatching(text as string), text])

@@ -92,7 +92,7 @@ describe('a ByteReader', () => {
     expect(bytes.buffer).toBe(input.buffer)
   })
 
-  it('tells repeated strings apart, also if they are more than it remembers', () => {
+  it('tells repeated strings apart, also if they are more than it remembers', { tags: ['long'] }, () => {
     const names = ['käse', 'kase', '', '__proto__', '7', ...Array.from({ length: 3_000 }, (_, i) => `cache ${i}`)]
     const written = [...names, ...names].flatMap(name => [name, name])
     const to = new ByteWriter()

@@ -13,7 +13,7 @@ const step = fc.oneof(
 )
 
 describe.each([SequenceMap, BlockMap])('a map of rising numbers: %o', Kind => {
-  it('does the same as a Map whose entries are in the order of their numbers', () => {
+  it('does the same as a Map whose entries are in the order of their numbers', { tags: ['long'] }, () => {
     fc.assert(
       fc.property(fc.array(step, { maxLength: 60, size: 'max' }), steps => {
         const map = new Kind<string>()

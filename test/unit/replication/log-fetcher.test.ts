@@ -39,7 +39,7 @@ function start(begin: () => void) {
   return { clock, logFetcher, partitions }
 }
 
-test('a new epoch makes thousands of fetches void', () => {
+test('a new epoch makes thousands of fetches void', { tags: ['long'] }, () => {
   let requests = 0
   const { clock, logFetcher, partitions } = start(() => requests++)
   for (const partition of partitions) Object.assign(partition, { promised: { stamp: 2, member: 'other' } })

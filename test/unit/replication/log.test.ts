@@ -38,7 +38,9 @@ function logOf(count: number) {
   return { store, log, record }
 }
 
-test('a member drops exactly the records that another log no longer has, however many there are', () => {
+test('a member drops exactly the records that another log no longer has, however many there are', {
+  tags: ['long']
+}, () => {
   const own = logOf(RECORDS)
   const other = logOf(RECORDS)
   const purged = ['k7', 'k9999', 'k19999']

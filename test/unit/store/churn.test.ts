@@ -102,7 +102,7 @@ describe('a store in use', () => {
     expect([store.size, store.bytes]).toEqual([0, 0])
   })
 
-  it('removes each record after it has expired, and not before', () => {
+  it('removes each record after it has expired, and not before', { tags: ['long'] }, () => {
     const { store, model, nowMs } = churned(5, { bytesMax: 1e9, keys: 20_000, steps: 30_000 })
     for (let later = nowMs; later < nowMs + 700_000; later += 20_000) {
       for (let i = 0; i < 20; i++) store.expire(later)

@@ -45,7 +45,7 @@ describe('the hash of a key', () => {
     expect([...distinct].map(key => hashOf(key, { ...SEED, low: 1 })).filter(hash => hashes.includes(hash))).toEqual([])
   })
 
-  it('has 64 bits that differ where 32 bits are equal', () => {
+  it('has 64 bits that differ where 32 bits are equal', { tags: ['long'] }, () => {
     const highs = new Map<number, number>()
     const equal = Array.from({ length: 300_000 }, (_, i) => hash64Of(`sproduct:${i}`, SEED)).flatMap(
       ({ low, high }) => {

@@ -143,7 +143,7 @@ it('a prolonged tombstone reaches peers again, and keeps the time by which regio
   expect(ofPeer.since()).toEqual([])
 })
 
-it('a full table widens an old tombstone, even if a new one has arrived first', () => {
+it('a full table widens an old tombstone, even if a new one has arrived first', { tags: ['long'] }, () => {
   store.addRangeTombstone(tombstone('snew', 90, { atMs: 90 }))
   for (let i = 0; i < PREFIXES_MAX; i++) store.addRangeTombstone(tombstone(`sold ${i}`, 10, { atMs: 10 }))
   expect(stats.rangeTombstonesFoldedTotal).toBeGreaterThan(0)

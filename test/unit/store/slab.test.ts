@@ -84,7 +84,7 @@ describe('a slab', () => {
     expect(droppedBytes).toBeGreaterThan(10 * MB)
   })
 
-  it('uses the same memory for large cells after small ones, and the other way round', () => {
+  it('uses the same memory for large cells after small ones, and the other way round', { tags: ['long'] }, () => {
     const most = 100_000
     for (let id = 1; id <= most; id++) add(id, 25)
     const small = slab.bytes

@@ -18,6 +18,7 @@ it.each([
   [0, true]
 ])(
   'gives a large value to the many callers of member %i over several turns (compress: %s)',
+  { tags: ['long'] },
   async (index, compress) => {
     let workedMs = 0
     let inTurn = 0

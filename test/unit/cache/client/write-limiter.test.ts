@@ -56,7 +56,7 @@ it('a window takes one request if the others have many bytes under way', () => {
 it.each([
   ['writes', SMALL, 16_384 + 131_072],
   ['bytes', LARGE, 2 + 32]
-])('a write is refused while too many %s wait', (_, bytes, count) => {
+])('a write is refused while too many %s wait', { tags: ['long'] }, (_, bytes, count) => {
   const first = write('first', bytes)
   for (let i = 1; i < count; i++) write('early', bytes)
   write('too many', bytes)

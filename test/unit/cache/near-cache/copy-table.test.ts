@@ -34,7 +34,9 @@ it('keeps the void copies of an ended lease while new ones arrive, so that they 
     expect([table.leaseOf(find(n))?.id, table.isEmpty(find(n))]).toEqual([n < 1_000 ? undefined : 2, false])
 })
 
-it('returns the memory of its rows when it shrinks, although the copies that stay were the last to come', () => {
+it('returns the memory of its rows when it shrinks, although the copies that stay were the last to come', {
+  tags: ['long']
+}, () => {
   const { table, find, put } = setUp()
   put(0, 30_000, 1)
   const heldBytes = table.heldBytes

@@ -45,7 +45,7 @@ it('a permit whose end is never told goes to the next in line after twice loadTi
   expect(answers).toEqual([{ end: expect.any(Function) }, { end: expect.any(Function) }])
 })
 
-it('a new version gets permits after thousands of earlier ones', () => {
+it('a new version gets permits after thousands of earlier ones', { tags: ['long'] }, () => {
   const permits = permitsIn(new World(async () => {}))
   const answers: PermitAnswer[] = []
   const onAnswer = (answer: PermitAnswer): void => void answers.push(answer)
