@@ -117,9 +117,14 @@ export function knownUpTo(own: LogLineage, other: LogLineage): number {
  * be outdated.
  */
 export function lackedAtFork(own: LogLineage, other: LogLineage): number {
+  return epochAtFork(own, other)?.lacksBelow ?? 0
+}
+
+/** The epoch with which `own` continued after the fork. Undefined unless `other` reaches the position where it began. */
+export function epochAtFork(own: LogLineage, other: LogLineage): EpochStart | undefined {
   const [i, j] = lastCommonEpoch(own, other)
   const next = i < 0 ? undefined : own.history[i + 1]
-  return next !== undefined && next.from <= endOf(other, j) ? next.lacksBelow : 0
+  return next !== undefined && next.from <= endOf(other, j) ? next : undefined
 }
 
 /** If the logs share no epoch: the stamp since which the other side has written independently. Otherwise 0. */

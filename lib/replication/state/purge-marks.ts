@@ -172,6 +172,12 @@ export function purgedSince(purged: PurgeMark, fork: number): PurgeMark {
   return { ...purged, caches: purged.caches.filter(({ position }) => position > fork) }
 }
 
+/** The marks that have reached this version. The others stand only for records that were written before it. */
+export function purgedFromVersion(purged: PurgeMark, version: number): PurgeMark {
+  const caches = purged.caches.filter(({ stamp }) => stamp >= version)
+  return { ...purged, caches, stamp: purged.stamp >= version ? purged.stamp : 0 }
+}
+
 /** The purges up to the fork, in the prefix that both logs share. */
 export function purgedUpTo(purged: PurgeMark, fork: number): PurgeMark {
   if (fork === 0) return NOTHING_PURGED

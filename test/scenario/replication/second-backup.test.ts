@@ -296,3 +296,75 @@ it.each([1, 2, 3])(
     expect(await t.until(cache('none').get(UNCOPIED))).toBeUndefined()
   }
 )
+
+/** The value is older than all that the caches have purged, and the second backup does not have it. */
+async function withOlderValue(seed: number) {
+  const t = await formed(4, { seed, start })
+  const [primary, , second] = ranksOf(t)
+  const cache = (name: string, by = primary) => mesh(t, by).cache<string>(name)
+  await t.until(Promise.all([cache('one').set(KEPT, 'old'), cache('two').set(COPIED_TWICE, 'old')]))
+  const readAfterHeal = async () => {
+    t.heal()
+    await t.run('10s')
+    return t.until(cache('one').get(KEPT))
+  }
+  return { t, cache, primary, second, readAfterHeal }
+}
+
+it('a cut costs no value that it never had, although more than eight caches were cleared before', async () => {
+  const { t, primary, second, readAfterHeal } = await withOlderValue(9_320)
+  // From the ninth cache on, purge marks share one version, which applies to all caches.
+  for (let i = 0; i < 9; i++) {
+    const other = mesh(t, primary).cache(`other${i}`, { ttl: '1h' })
+    await t.until(other.set(keysOfOnePartition('sim', `other${i}`, 1)[0] as string, 'old'))
+    await t.until(other.clear())
+  }
+  await t.run('3s')
+  await cutOff(t, [second])
+  expect(await readAfterHeal()).toBe('old')
+})
+
+it('a tag that it invalidates during a cut costs no other value, although some keys were cleared before', async () => {
+  const { t, cache, second, readAfterHeal } = await withOlderValue(9_321)
+  await t.until(cache('one').set(DELETED, 'old'))
+  await t.until(cache('one').clear({ prefix: DELETED }))
+  await t.run('3s')
+  await cutOff(t, [second])
+  await t.until(cache('one', second).set(CHANGED, 'new', { tags: ['sale'] }))
+  await t.until(cache('one', second).invalidateTag('sale'))
+  await t.run('2s')
+  expect(await readAfterHeal()).toBe('old')
+})
+
+it('a clear just before a cut costs no other value, although the cleared one had two backups', async () => {
+  const t = await formed(4, {
+    seed: 9_322,
+    start: (member, index) => member.cache('one', { ttl: '1h', backups: index === 0 ? 2 : 1 })
+  })
+  const [, , second] = ranksOf(t)
+  const cache = (by: number) => mesh(t, by).cache<string>('one')
+  await t.until(cache(1).set(KEPT, 'old'))
+  await t.until(cache(0).set(DELETED, 'old'))
+  await t.until(cache(0).clear({ prefix: DELETED }))
+  await cutOff(t, [second])
+  t.heal()
+  await t.run('10s')
+  expect(await t.until(cache(1).getMany([KEPT, DELETED]))).toEqual(['old', undefined])
+})
+
+it('an older value that an earlier primary brings back does not replace one that it never had', async () => {
+  const t = await formed(5, { seed: 9_323, start })
+  const [first, next, backup, second] = ranksOf(t)
+  const cache = (name: string, by: number) => mesh(t, by).cache<string>(name)
+  await t.until(Promise.all([cache('one', first).set(CHANGED, 'old'), cache('two', first).set(COPIED_TWICE, 'old')]))
+  await cutOff(t, [first])
+  await t.until(cache('one', next).set(CHANGED, 'new'))
+  await t.until(cache('two', next).set(COPIED_TWICE, 'new'))
+  await cutOff(t, [next, backup])
+  await t.until(cache('two', second).set(COPIED_TWICE, 'newest'))
+  t.heal()
+  await cutOff(t, [next, backup])
+  t.heal()
+  await t.run('10s')
+  expect(await t.until(cache('one', first).get(CHANGED))).toBe('new')
+})
