@@ -352,7 +352,9 @@ it('a clear just before a cut costs no other value, although the cleared one had
   expect(await t.until(cache(1).getMany([KEPT, DELETED]))).toEqual(['old', undefined])
 })
 
-it('an older value that an earlier primary brings back does not replace one that it never had', async () => {
+it('an older value that an earlier primary brings back does not replace one that it never had', {
+  tags: ['long']
+}, async () => {
   const t = await formed(5, { seed: 9_323, start })
   const [first, next, backup, second] = ranksOf(t)
   const cache = (name: string, by: number) => mesh(t, by).cache<string>(name)
