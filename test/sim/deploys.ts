@@ -9,17 +9,19 @@
  * - More members have crashed at once, or were cut off, than it has backups.
  * - All processes have exited, and its version was declared with `persist: false`.
  * - All processes start in another version, and one without files may serve before the others have read theirs.
+ *
+ * `old-versions.ts` has the known limitations that concern a version which no process declares.
  */
 import type { Cache } from '../../lib/api/cache.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import type { Random } from '../../lib/base/ports/runtime.ts'
 import { seededRandom } from '../../lib/sim/world.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
-import { type CacheName, Violation } from './checkers/checker.ts'
+import { type CacheName, type StoredKey, Violation } from './checkers/checker.ts'
 import { expectHealthyEnd } from './checkers/healthy-end.ts'
-import { allBackupsExist } from './checkers/replica-count.ts'
-import { replicasConverge } from './checkers/replicas-converge.ts'
+import { Excuses } from './excuses.ts'
 import { partitionOfKey, storedKeysOf } from './inspect.ts'
+import { OldVersions } from './old-versions.ts'
 import { WRITTEN_MS } from './restarts.ts'
 import { type History, played, type Run } from './run.ts'
 import { SHORT_TOMBSTONE_MS } from './trouble.ts'
@@ -67,6 +69,8 @@ interface Written {
   readonly tag: string
   backups: number
   mayBeLost: boolean
+  /** Members may have skipped it when they read their files. */
+  mayBeSkipped?: boolean
 }
 
 interface Row {
@@ -81,6 +85,8 @@ export function runDeploys(seed: number, options: { readonly knobs?: Partial<Dep
 }
 
 class DeployHistory implements History {
+  readonly excuses = new Excuses()
+  readonly #oldVersions = new OldVersions(this.excuses)
   readonly #t: Cluster
   readonly #random: Random
   readonly #knobs: DeployKnobs
@@ -92,8 +98,8 @@ class DeployHistory implements History {
   #spare: number | undefined
   /** The releases of all processes so far. */
   readonly #past: Release[] = []
-  /** Some replicas may have brought values of these versions back from their files, and others not. */
-  readonly #partlyBack = new Set<number>()
+  /** The member that is cut off from the others. */
+  #loner: number | undefined
   /** New processes start with this release. */
   #release: Release
   #lastValue = 0
@@ -195,7 +201,7 @@ class DeployHistory implements History {
   }
 
   /** The spare machine starts together with the others, or when they serve. */
-  async #scaleUp(spare: number): Promise<void> {
+  async #scaleUp(spare: number, exitStamp: number): Promise<void> {
     if (this.#random.float() < 0.5) {
       await this.#t.run(SETTLED_MS)
       await this.#call(40)
@@ -205,8 +211,10 @@ class DeployHistory implements History {
       const skipped = this.#past
         .map(({ version }) => version)
         .filter(version => version !== this.#release.version || !this.#release.persist)
-      for (const version of skipped) this.#partlyBack.add(version)
-      this.#mayLose((_, version) => skipped.includes(version))
+      for (const version of skipped)
+        this.#oldVersions.restoredInPart(version, exitStamp, 'undeclared version restored in part')
+      for (const { byVersion } of this.#rows)
+        for (const [version, written] of byVersion) written.mayBeSkipped ||= skipped.includes(version)
     }
     // The guide tells operators to delete such files, because later ones may lack the deletes of that version.
     const { version } = this.#release
@@ -232,10 +240,12 @@ class DeployHistory implements History {
     const member = this.#pick(this.#members)
     this.#serving.delete(member)
     this.#t.cut([member], [...this.#serving])
+    this.#loner = member
     this.#mayLose(({ backups }) => backups === 0)
     await this.#t.run('6s')
     await this.#call(150)
     this.#t.heal()
+    this.#loner = undefined
     this.#serving.add(member)
   }
 
@@ -243,20 +253,23 @@ class DeployHistory implements History {
   async #endAll(): Promise<void> {
     await this.#call(40)
     await this.#t.run(WRITTEN_MS)
+    const exitStamp = Math.max(...this.#members.map(member => this.#t.partsOf(member).meshClock.stamp()))
     for (const member of this.#members) this.#t.crash(member)
-    for (const { version, persist } of this.#past) if (!persist) this.#partlyBack.add(version)
     const before = this.#members.map(member => this.#releases[member] as Release)
     for (const version of VERSIONS)
       if (before.every(release => release.version === version && !release.persist))
         for (const { byVersion } of this.#rows) byVersion.delete(version)
     if (this.#random.float() < 0.5) this.#release = this.#nextRelease()
-    this.#mayLose((_, version) =>
+    const unpersisted = VERSIONS.filter(version =>
       [...(before.every(release => release.version === version) ? before : this.#past), this.#release].some(
         release => release.version === version && !release.persist
       )
     )
+    this.#mayLose((_, version) => unpersisted.includes(version))
+    for (const version of unpersisted)
+      this.#oldVersions.restoredInPart(version, exitStamp, 'unpersisted version restored in part')
     await this.#start(this.#some(MEMBER_COUNT))
-    if (this.#spare !== undefined && this.#random.float() < 0.6) await this.#scaleUp(this.#spare)
+    if (this.#spare !== undefined && this.#random.float() < 0.6) await this.#scaleUp(this.#spare, exitStamp)
   }
 
   async #start(members: readonly number[]): Promise<void> {
@@ -315,6 +328,7 @@ class DeployHistory implements History {
       return cache.invalidateTag(tag)
     }
     row.inOrigin = value
+    if (kind !== 'clear') this.#noteReach(row, kind === 'set' && !this.#knobs.loads ? [version] : VERSIONS)
     if (kind === 'set') {
       row.byVersion.set(version, { value, tag, backups, mayBeLost: false })
       return cache.set(row.key, value, { tags: [tag] })
@@ -325,6 +339,20 @@ class DeployHistory implements History {
     return kind === 'clear' ? cache.clear({ prefix }) : cache.delete(row.key)
   }
 
+  /** Notes which versions a change of this row reaches. Its primary must know the version, or have the value. */
+  #noteReach({ key }: Row, versions: readonly number[]): void {
+    const lonerId = this.#loner === undefined ? undefined : this.#meshOf(this.#loner).id
+    for (const version of versions) {
+      const isDeclared = this.#members.some(member => this.#releases[member]?.version === version)
+      const isAtLonerOnly = lonerId !== undefined && this.#holdersOf(key, version).join() === lonerId
+      this.#oldVersions.changed(key, version, { isDeclared, isAtLonerOnly })
+    }
+  }
+
+  #holdersOf(key: string, version: number): string[] {
+    return this.#storedValues([key], version).flatMap(({ records }) => [...records.keys()])
+  }
+
   // ── checks ──
 
   async #read(row: Row, member: number): Promise<void> {
@@ -333,6 +361,11 @@ class DeployHistory implements History {
     const written = row.byVersion.get(version)
     const expected = this.#knobs.loads ? row.inOrigin : written?.value
     if (value === expected || (value === undefined && written?.mayBeLost)) return
+    const isExcused =
+      value === undefined
+        ? this.excuses.accept('undeclared version restored in part', written?.mayBeSkipped === true)
+        : this.#oldVersions.excusesOldValue(row.key, version)
+    if (isExcused) return
     throw new Violation(
       value === undefined ? 'a deploy loses nothing' : 'no old value comes back',
       `member ${member} reads ${value} for ${row.key} in version ${version}, expected ${expected}`
@@ -341,22 +374,27 @@ class DeployHistory implements History {
 
   async #settle(): Promise<void> {
     await this.#t.run(SETTLED_MS)
-    for (const version of VERSIONS) if (!this.#partlyBack.has(version)) this.#judgeStored(version)
+    // This includes versions that no process has now, because a deploy may go back to them.
+    for (const version of VERSIONS)
+      for (const stored of this.#storedValues(KEYS, version)) {
+        this.#oldVersions.judgeReplicas(stored, version)
+        if (!this.#knobs.loads) this.#judgeDeleted(stored, version)
+      }
   }
 
-  /** Also judges versions that no process has now, because a deploy may go back to them. */
-  #judgeStored(version: number): void {
-    // Tombstones do not count. A backup that is no longer needed may keep one, which does no harm.
-    const storedKeys = storedKeysOf(this.#t, this.#members, { safe: KEYS }, version).map(stored => ({
+  #judgeDeleted(stored: StoredKey, version: number): void {
+    const { key, records } = stored
+    if (records.size === 0 || this.#rowOf(key).byVersion.has(version)) return
+    if (this.#oldVersions.excusesOldValue(key, version) || this.#oldVersions.excusesRestored(stored, version)) return
+    throw new Violation('deletes reach all versions', `${[...records.keys()]} have ${key} in version ${version}`)
+  }
+
+  /** Tombstones do not count. A backup that is no longer needed may keep one, which does no harm. */
+  #storedValues(keys: readonly string[], version: number): StoredKey[] {
+    return storedKeysOf(this.#t, this.#members, { safe: keys }, version).map(stored => ({
       ...stored,
       records: new Map([...stored.records].filter(([, { kind }]) => kind === 'value'))
     }))
-    for (const checker of [replicasConverge, allBackupsExist])
-      checker({ pressure: false }).recordsSettled?.({ storedKeys })
-    if (this.#knobs.loads) return
-    for (const { key, records } of storedKeys)
-      if (records.size > 0 && !this.#rowOf(key).byVersion.has(version))
-        throw new Violation('deletes reach all versions', `${[...records.keys()]} have ${key} in version ${version}`)
   }
 
   #rowOf(key: string): Row {

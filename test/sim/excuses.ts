@@ -58,6 +58,43 @@ export const EXCUSES = {
   },
 
   // ── deploys and splits ──
+  'delete missed an undeclared version': {
+    section: 'No running process declares a version',
+    faults: 'When the key was changed, no process had that version, and only a member that was cut off had its value.'
+  },
+  'undeclared version restored in part': {
+    section: 'No running process declares a version',
+    faults:
+      'The value was written before all members restarted without persisting its version, and one that may have had no ' +
+      'files started with them.'
+  },
+  // Frequent, because most histories of `--deploys` switch `persist`, stop halfway and restart all members on purpose.
+  'unpersisted version restored in part': {
+    section: 'Files are missing or outdated',
+    faults:
+      'The value was written before all members restarted, and some of the last or next processes of its version had ' +
+      '`persist: false`.'
+  },
+  'expired in a split without a tombstone': {
+    section: 'A split lasts longer than a minute',
+    faults:
+      'The last write of the key has expired. Its primary had no lasting value to replace, and had started during the ' +
+      'split, or the split was over a minute old.'
+  },
+  // The next three are frequent, because each history of `--splits` has keys without backups and splits their partition
+  // twice, and a third of the histories outlast their tombstones on purpose.
+  'lost in a split without backups': {
+    section: 'A value has too few backups',
+    faults: 'The cache has `backups: 0`, and the replicas of the partition were split since the last read.'
+  },
+  'outdated after new sides without backups': {
+    section: 'A value has too few backups',
+    faults: 'The cache has `backups: 0`, and members changed sides in the split since the last read.'
+  },
+  'lost in a split that outlasted tombstones': {
+    section: 'The mesh forgets what it has removed',
+    faults: 'The replicas of the partition were split for longer than `tombstoneTtl` since the last read.'
+  },
 
   // ── restarts ──
   'evicted after a start without files': {

@@ -3,9 +3,10 @@ import { LogFetcher } from '../../lib/replication/log-fetcher.ts'
 import { ProgressTracker } from '../../lib/replication/state/progress-tracker.ts'
 import { plant } from '../support/plant.ts'
 import { withSeeds } from '../support/seeds.ts'
+import { Excuses } from './excuses.ts'
 import { expectFoundIn } from './planted.ts'
 import { replayCommand } from './replay.ts'
-import { runSplits } from './splits.ts'
+import { isExcused, runSplits } from './splits.ts'
 
 withSeeds('splits between replicas lose no value, and bring no old one back', { from: 1, count: 4 }, async seed => {
   expect((await runSplits(seed)).violation, replayCommand(seed, 'splits')).toBeUndefined()
@@ -26,4 +27,30 @@ it('random splits find a waitForBackups that waits for changes that a backup doe
     return { held: this.all.filter(({ held }) => held >= position).length, needed: this.all.length }
   })
   await expectFoundIn(runSplits, /a quiet mesh is healthy/)
+})
+
+const SHORT_SPLIT = { longSplits: false, newSides: false }
+const LONG_SPLIT = { longSplits: true, newSides: true }
+const EARLY_WRITE = { splitAgeMs: 59_000, isAtNewcomer: false, hasReplaced: false }
+
+it.each([
+  ['early in the split', {}, false],
+  ['over a minute into the split', { splitAgeMs: 61_000 }, true],
+  ['at a newcomer', { isAtNewcomer: true }, true],
+  ['at a newcomer that had the old value', { isAtNewcomer: true, hasReplaced: true }, false]
+])('an old value is judged by how its expired successor was written: %s', (_, write, expected) => {
+  const key = { cache: 'two', shortLived: { ...EARLY_WRITE, ...write } }
+  expect(isExcused(7, key, LONG_SPLIT, new Excuses())).toBe(expected)
+})
+
+it('any other old value is excused only if it has no backup, and members have changed sides', () => {
+  expect(isExcused(7, { cache: 'none' }, LONG_SPLIT, new Excuses())).toBe(true)
+  expect(isExcused(7, { cache: 'none' }, { ...LONG_SPLIT, newSides: false }, new Excuses())).toBe(false)
+  expect(isExcused(7, { cache: 'one' }, LONG_SPLIT, new Excuses())).toBe(false)
+})
+
+it('a lost value is excused only if it has no backup, or the split has outlasted tombstones', () => {
+  expect(isExcused(undefined, { cache: 'none' }, SHORT_SPLIT, new Excuses())).toBe(true)
+  expect(isExcused(undefined, { cache: 'one' }, LONG_SPLIT, new Excuses())).toBe(true)
+  expect(isExcused(undefined, { cache: 'one' }, { ...SHORT_SPLIT, newSides: true }, new Excuses())).toBe(false)
 })
