@@ -10,6 +10,8 @@
  *
  * A clear ends when the backups have its changes, because they answer for a primary that is busy. They must also have
  * the writes in flight: if one has just deleted a value, the walk does not find its tag, but a backup still has it.
+ * The same holds for a plain clear in flight, so all data members must have this member's range tombstones. Until then
+ * they could answer from their replicas or near copies.
  */
 
 import { PARTITIONS } from '../../cluster/placement/hash.ts'
@@ -31,7 +33,10 @@ const RECORDS_PER_CHANGE = 16
 const SLICE_PAUSE_MS = 1
 
 export interface SoftClearRunnerDeps extends Pick<Context, 'clock' | 'stats' | 'topology'> {
-  readonly replicator: Pick<Replicator, 'isSyncing' | 'whenReady' | 'awaitAcks' | 'widestPendingWrite'>
+  readonly replicator: Pick<
+    Replicator,
+    'isSyncing' | 'whenReady' | 'awaitAcks' | 'widestPendingWrite' | 'spreadTombstones'
+  >
   readonly store: Pick<Store, 'namesIn' | 'countOf' | 'record' | 'lastPosition'>
   readonly soften: (record: StoredRecord | undefined) => void
 }
@@ -131,7 +136,8 @@ class StoreScan {
       this.#ranges.expire(this.#step)
       this.#rangesBytes -= clear.bytes
       const isComplete = this.#isComplete(clear)
-      void this.#replicated.then(() => clear.onEnd(isComplete))
+      const spread = this.#deps.replicator.spreadTombstones(BACKUPS_WAIT_MS)
+      void Promise.all([this.#replicated, spread]).then(() => clear.onEnd(isComplete))
     }
   }
 

@@ -103,6 +103,33 @@ it('a soft invalidateTag waits for the backups of a delete in flight, whose valu
   expect(atBackup?.kind).toBe('tombstone')
 })
 
+describe('a soft clear that finds no value, because a plain clear is in flight', () => {
+  /** The plain clear has reached the primary, and takes another 100 ms to reach `late`. */
+  async function clearTwice({ t, cacheOf }: Awaited<ReturnType<typeof startMesh>>, late: number): Promise<void> {
+    const [plainCaller, softCaller] = [late === BACKUP ? READER : BACKUP, PRIMARY]
+    t.network.slowDown(mesh(t, plainCaller).id, mesh(t, late).id, 100)
+    void cacheOf(plainCaller).clear()
+    while (t.partsOf(PRIMARY).store.rangeTombstonesSince(0).laid === 0) await t.world.step()
+    await t.until(cacheOf(softCaller).clear({ soft: true }))
+  }
+
+  it('waits until the backup has dropped the value', async () => {
+    const scenario = await withOldValue(15_401)
+    const { t, key } = scenario
+    await clearTwice(scenario, BACKUP)
+    expect(t.partsOf(BACKUP).store.record(namespaceOf('products', 1), encodeKey(key, 'products'))).toBeUndefined()
+  })
+
+  it('waits until a data member has dropped its near copy', async () => {
+    const scenario = await withOldValue(15_402)
+    const { t, key, cacheOf } = scenario
+    await t.until(cacheOf(READER).get(key))
+    expect(cacheOf(READER).peek(key)).toBe('old')
+    await clearTwice(scenario, READER)
+    expect(await t.until(cacheOf(READER).get(key))).toBe('new')
+  })
+})
+
 it('a clear waits for the backup of a value that was updated between its rounds, and then deleted', async () => {
   const { t, key, cacheOf } = await withOldValue(14_405)
   const idOf = (index: number): string => mesh(t, index).id
