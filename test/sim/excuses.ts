@@ -101,9 +101,28 @@ export const EXCUSES = {
     section: 'Files are missing or outdated',
     faults:
       'In a restart of all, a member with a full disk became ready before it knew any other one. The value was evicted in that restart.'
-  }
+  },
 
   // ── leases ──
+  'overloaded during a move or a block': {
+    section: 'A process is slow while its keys move',
+    faults: 'While the change was open, a member had turns of at least 0.5 s, and keys moved or a member blocked.'
+  },
+
+  // ── regions ──
+  'a third region forgot deletes': {
+    section: 'Regions replicate asynchronously',
+    faults:
+      'Each region besides the writer and the reader had deleted more keys of that cache than it can remember. ' +
+      'That, or a cut of the region which followed, was less than 5 s ago when the value was written.'
+  },
+
+  // ── the model of one partition ──
+  'a new primary failed while it sent its log': {
+    section: 'A second fault follows the first',
+    faults:
+      'A backup had truncated its record of that key for a new primary, which crashed or paused before replacing it.'
+  }
 } as const satisfies Record<string, Excuse>
 
 export type ExcuseName = keyof typeof EXCUSES

@@ -96,11 +96,6 @@ export class LeaseCalls {
   readonly callers = new Set<number>()
   /** The member whose event loop is blocked. */
   blocked: number | undefined
-  /**
-   * Keys move under overload. The next primary may then get the retry of a write without knowing its id, because the
-   * previous primary is late. That is a known limitation. A clear no longer causes it, but is still excused here.
-   */
-  mayRepeatWrites = false
   /** The open calls of each process. */
   readonly open = new Map<Mesh, number>()
   count = 0
@@ -235,9 +230,9 @@ export class LeaseCalls {
     })
   }
 
-  /** The promise holds in a healthy mesh. A write that may be applied twice can bring its value back. */
+  /** The promise holds in a healthy mesh. */
   #judgeOrder(read: Read, value: number | undefined): void {
-    if (this.fresh.hasHadFault || this.mayRepeatWrites) return
+    if (this.fresh.hasHadFault) return
     this.#linearizable.read(read, value, this.fresh.now())
     if (value !== undefined) this.#linearizable.stored(value, this.fresh.now())
   }
@@ -309,22 +304,17 @@ export class LeaseCalls {
 
   async #set(target: Target): Promise<Row> {
     const row = this.#newRow()
-    const resolved = this.mayRepeatWrites ? this.fresh.repeatableWriteBegan(row.id) : undefined
     await this.#cacheOf(target).set(target.key, row)
-    resolved?.()
     return row
   }
 
   /** Each attempt has a value of its own, because it may have another base. */
   async #update(target: Target): Promise<Row> {
-    const attempts: (() => void)[] = []
     const updated = await this.#cacheOf(target).update(target.key, base => {
       const row = this.#newRow()
-      if (this.mayRepeatWrites) attempts.push(this.fresh.repeatableWriteBegan(row.id))
       if (base !== undefined) this.fresh.derived(row.id, base.id)
       return row
     })
-    for (const resolved of attempts) resolved()
     return updated as Row
   }
 

@@ -28,6 +28,7 @@ export class Overloads {
   /** Infinity during an overload. */
   #endedMs = Number.NEGATIVE_INFINITY
   #isOver = false
+  readonly #phases: { readonly turnMs: number; readonly endsMs: number }[] = []
 
   /** `count` members are overloaded at a time. */
   constructor(t: Cluster, count: number) {
@@ -54,12 +55,21 @@ export class Overloads {
     return Math.min(this.#endedMs, this.#t.now)
   }
 
+  /** The longest turn that a member has had since then. */
+  longestTurnMsSince(sinceMs: number): number {
+    const phases = this.#phases.filter(({ endsMs }) => Math.min(endsMs, this.lastMs) > sinceMs)
+    return Math.max(0, ...phases.map(({ turnMs }) => turnMs))
+  }
+
   async #overload(): Promise<void> {
     this.#members = this.#nextMembers()
     this.#endedMs = Number.POSITIVE_INFINITY
     for (let phases = 1 + this.#random.integer(PHASES_MAX); phases > 0 && !this.#isOver; phases--) {
-      for (const index of this.#members) this.#t.slow(index, this.#between(OVERLOADED_TURN_MS))
-      await this.#t.sleep(this.#between(PHASE_MS))
+      const turnsMs = this.#members.map(() => this.#between(OVERLOADED_TURN_MS))
+      for (const [i, index] of this.#members.entries()) this.#t.slow(index, turnsMs[i] as number)
+      const phaseMs = this.#between(PHASE_MS)
+      this.#phases.push({ turnMs: Math.max(...turnsMs), endsMs: this.#t.now + phaseMs })
+      await this.#t.sleep(phaseMs)
     }
     this.#relieve()
   }

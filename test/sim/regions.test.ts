@@ -10,15 +10,15 @@ import { expectFoundIn } from './planted.ts'
 import { type RegionKnobs, runRegions } from './regions.ts'
 import { replayCommand } from './replay.ts'
 
-async function expectNoViolation(seed: number): Promise<void> {
-  expect((await runRegions(seed)).violation, replayCommand(seed, 'regions')).toBeUndefined()
+async function expectNoViolation(seed: number, knobs: Partial<RegionKnobs> = {}): Promise<void> {
+  expect((await runRegions(seed, { knobs })).violation, replayCommand(seed, 'regions', knobs)).toBeUndefined()
 }
 
 describe('regions', () => {
   withSeeds('hear of all changes, whatever fails', { from: 2, count: 7, isLong: true }, expectNoViolation)
 
   it('agree on a cart that all of them have changed at once, and then are silent', { tags: ['long'] }, () =>
-    expectNoViolation(952_058)
+    expectNoViolation(952_058, { floods: false })
   )
 })
 

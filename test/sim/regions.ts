@@ -12,8 +12,10 @@ import type { Random } from '../../lib/base/ports/runtime.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { orOurError } from '../support/scenario.ts'
 import { expectHealthyEnd } from './checkers/healthy-end.ts'
+import { Excuses } from './excuses.ts'
 import { RegionCarts } from './region-carts.ts'
 import { RegionDrafts } from './region-drafts.ts'
+import { RegionNotes } from './region-notes.ts'
 import { type History, played, type Run } from './run.ts'
 
 const KEYS = Array.from({ length: 24 }, (_, i) => `k${i}`)
@@ -54,10 +56,12 @@ export function runRegions(seed: number, { knobs = {} }: { readonly knobs?: Part
 }
 
 class RegionHistory implements History {
+  readonly excuses = new Excuses()
   readonly #t: Cluster
   readonly #random: Random
   readonly #carts: RegionCarts
   readonly #drafts: RegionDrafts
+  readonly #notes: RegionNotes
   readonly #backupWaits: Random
   readonly #ends: Random
   readonly #knobs: RegionKnobs
@@ -65,8 +69,6 @@ class RegionHistory implements History {
   readonly #changedMs = new Map<string, number>()
   /** Members that have not recovered from their last fault, by region. */
   readonly #weakUntilMs: number[] = []
-  /** Copies that were written once, each before the end of a region. */
-  #notes = 0
   #paused: number | undefined
   #isCalm = true
   #calls = 0
@@ -75,7 +77,7 @@ class RegionHistory implements History {
   constructor(seed: number, knobs: Partial<RegionKnobs>) {
     const chosen = cluster(1, { seed }).random.fork('regions')
     this.#ends = chosen.fork('ends')
-    const drawn: Omit<RegionKnobs, 'floods'> = {
+    this.#knobs = {
       regions: 2 + chosen.integer(2),
       distanceMs: 15 + chosen.integer(100),
       mode: chosen.integer(4) === 2 ? 'fetch' : 'invalidate',
@@ -84,10 +86,9 @@ class RegionHistory implements History {
       rounds: 4,
       beginsCalm: true,
       ends: 0.6,
+      floods: seed % 3 > 0,
       ...knobs
     }
-    // Three regions would meet a known limit (README.md).
-    this.#knobs = { floods: drawn.regions === 2 && seed % 3 > 0, ...drawn }
     const files = this.#knobs.files ? { persist: 'cache' } : {}
     const t: Cluster = cluster(this.#knobs.regions * MEMBERS, {
       seed,
@@ -102,6 +103,7 @@ class RegionHistory implements History {
     this.#t = t
     this.#random = chosen
     this.#drafts = new RegionDrafts(t)
+    this.#notes = new RegionNotes(t, this.#knobs.regions, this.excuses)
     this.#backupWaits = chosen.fork('flushes')
     this.#carts = new RegionCarts(t, chosen.fork('carts'), this.#knobs.regions > 2)
   }
@@ -239,9 +241,9 @@ class RegionHistory implements History {
     const a = this.#random.integer(this.#knobs.regions)
     const b = this.#random.integer(this.#knobs.regions)
     await this.#pick([
-      () => a !== b && this.#t.cut(membersOf(a), membersOf(b)),
-      () => a !== b && this.#t.cutOneWay(membersOf(a), membersOf(b)),
-      () => this.#t.heal(),
+      () => a !== b && this.#cut(a, b, 'cut'),
+      () => a !== b && this.#cut(a, b, 'cutOneWay'),
+      () => this.#heal(),
       () => this.#breakOne(a, index => this.#t.crash(index)),
       () => this.#breakOne(a, index => this.#t.crash(index)),
       () => this.#breakOne(a, index => this.#leave(index)),
@@ -250,11 +252,22 @@ class RegionHistory implements History {
     ])()
   }
 
+  #cut(a: number, b: number, how: 'cut' | 'cutOneWay'): void {
+    this.#t[how](membersOf(a), membersOf(b))
+    this.#notes.cut(a, b)
+  }
+
+  #heal(): void {
+    this.#t.heal()
+    this.#notes.healed()
+  }
+
   async #flood(): Promise<void> {
     const index = this.#pick(this.#live())
-    const cache = this.#pick([this.#notesAt(index), this.#rowsAt(index)])
+    const name = this.#pick(['notes', 'rows'])
     // Errors are expected while members crash.
-    await this.#t.until(orOurError(cache.deleteMany(FLOOD_KEYS)))
+    await this.#t.until(orOurError((this.#t.meshes[index] as Mesh).cache(name).deleteMany(FLOOD_KEYS)))
+    if (name === 'notes') this.#notes.flooded(regionOf(index))
   }
 
   async #breakOne(region: number, fault: (index: number) => unknown): Promise<void> {
@@ -285,9 +298,7 @@ class RegionHistory implements History {
     while (this.#paused !== undefined || (this.#weakUntilMs[region] ?? 0) > this.#t.now) await this.#t.run(500)
     // A member that has started during a cut may not be ready yet.
     const ready = this.#live().filter(index => members.includes(index))
-    await this.#t.until(
-      this.#notesAt(ready[this.#ends.integer(ready.length)] as number).set(`${this.#notes++}`, 'here')
-    )
+    await this.#notes.add(region, ready[this.#ends.integer(ready.length)] as number)
     if (this.#knobs.files) await this.#t.run(WRITTEN_MS)
     else await this.#tellAll(region)
     for (const index of members) this.#t.crash(index)
@@ -302,7 +313,7 @@ class RegionHistory implements History {
 
   /** Without files, changes that no other region has heard of are lost when the region stops. */
   async #tellAll(region: number): Promise<void> {
-    this.#t.heal()
+    this.#heal()
     // Calls that wait may still make a change.
     await this.#t.run(CALL_MS_MAX)
     const isTold = (): Promise<boolean> =>
@@ -326,7 +337,7 @@ class RegionHistory implements History {
 
   async #endFaults(): Promise<void> {
     while (this.#paused !== undefined) await this.#t.run(500)
-    this.#t.heal()
+    this.#heal()
     await this.#t.run(SETTLED_MS)
   }
 
@@ -345,10 +356,7 @@ class RegionHistory implements History {
         throw new Error(`regions converge: in round ${round}, members read ${values} for ${key}, which is ${row}`)
     }
     await this.#carts.judge(this.#live())
-    for (const index of this.#live())
-      for (let note = 0; note < this.#notes; note++)
-        if ((await this.#t.until(this.#notesAt(index).get(`${note}`))) === undefined)
-          throw new Error(`a region has all copies again: member ${index} lacks note ${note} in round ${round}`)
+    await this.#notes.judge(this.#live().map(index => ({ region: regionOf(index), index })))
     // A change may be told twice (regions.md R2), and not again and again.
     if ((await this.#sentWhileIdle()) > 0 && (await this.#sentWhileIdle()) > 0)
       throw new Error('no change goes in circles: some were sent again and again in an idle time')
@@ -363,10 +371,6 @@ class RegionHistory implements History {
 
   #sent(): number {
     return this.#t.meshes.reduce((sum, mesh) => sum + mesh.stats().regionChangesSentTotal, 0)
-  }
-
-  #notesAt(index: number): Cache<string> {
-    return this.#t.meshes[index]?.cache<string>('notes') as Cache<string>
   }
 
   #rowsAt(index: number): Cache<number> {

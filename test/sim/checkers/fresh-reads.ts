@@ -51,7 +51,6 @@ export class FreshReads {
   readonly #nowMs: () => number
   readonly #existsSince = new Map<number, number>()
   readonly #bases = new Map<number, number>()
-  readonly #repeatable = new Set<number>()
   /** By the name of the key, in the order in which they resolved. */
   readonly #changes = new Map<string, ResolvedChange[]>()
   readonly #removals = new Map<string, Removal[]>()
@@ -80,19 +79,9 @@ export class FreshReads {
 
   /** Returns the `order` since which the value is known to exist. */
   exists(value: number): number {
-    if (this.#repeatable.has(value)) return Number.POSITIVE_INFINITY
     const order = this.#existsSince.get(value) ?? this.now().order
     this.#existsSince.set(value, order)
     return order
-  }
-
-  /**
-   * The write of this value may be applied twice. Until it has resolved, a read of the value therefore does not place it
-   * before any other change. A regular register promises no more. Call the returned function when it has resolved.
-   */
-  repeatableWriteBegan(value: number): () => void {
-    this.#repeatable.add(value)
-    return () => void this.#repeatable.delete(value)
   }
 
   /** An update has computed `value` from `base`. */
