@@ -8,7 +8,9 @@
  */
 import type { Cache } from '../../lib/api/cache.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
+import { encodeKey } from '../../lib/base/codec/keys.ts'
 import type { Random } from '../../lib/base/ports/runtime.ts'
+import { namespaceOf } from '../../lib/cluster/topology/cache-definition.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { orOurError } from '../support/scenario.ts'
 import { expectHealthyEnd } from './checkers/healthy-end.ts'
@@ -185,7 +187,7 @@ class RegionHistory implements History {
     await this.#t.until(tell(), 60_000)
     // A member that pauses makes the change when it wakes.
     for (const one of keys) this.#changedMs.set(one, this.#t.now)
-    if (this.#isCalm) await this.#expectPropagated(keys)
+    if (this.#isCalm) await this.#expectPropagated(keys, regionOf(index))
     else if (this.#backupWaits.float() < 0.2) await this.#waitForBackups(index, key)
   }
 
@@ -208,8 +210,9 @@ class RegionHistory implements History {
     }
   }
 
-  async #expectPropagated(keys: readonly string[]): Promise<void> {
-    await this.#t.run(this.#knobs.distanceMs + PROPAGATION_MS)
+  async #expectPropagated(keys: readonly string[], from: number): Promise<void> {
+    const ways = keys.length === 1 && this.#followsUnacknowledged(keys[0] as string, from) ? 3 : 1
+    await this.#t.run(ways * this.#knobs.distanceMs + PROPAGATION_MS)
     for (const index of this.#live()) {
       const key = this.#pick(keys)
       const value = await this.#t.until(this.#rowsAt(index).get(key))
@@ -218,6 +221,17 @@ class RegionHistory implements History {
           `changes arrive in time: member ${index} reads ${value} for ${key}, which is ${this.#rows.get(key)}`
         )
     }
+  }
+
+  /** A partition has one part in flight at a time. So its last change may wait for the round trip of the one before. */
+  #followsUnacknowledged(key: string, region: number): boolean {
+    const namespace = namespaceOf('rows', 1)
+    return membersOf(region).some(index => {
+      const { store, topology } = this.#t.partsOf(index)
+      const partition = store.record(namespace, encodeKey(key, 'rows'))?.partition
+      if (partition === undefined || !topology.isPrimaryOf(partition)) return false
+      return store.changeFeed?.isUnacknowledged(namespace, partition, store.lastPosition(partition) - 1) === true
+    })
   }
 
   #addDraft(): Promise<void> {
