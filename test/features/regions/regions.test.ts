@@ -491,6 +491,15 @@ describe('a cut between two regions', () => {
     }
   )
 
+  it('may cost such tombstones, and their primary before it has announced that', { tags: ['long'] }, async () => {
+    const { t, read } = await withDroppedTombstones(1)
+    t.crash(1)
+    await t.run('5s')
+    t.heal()
+    await t.run('10s')
+    expect(await read(3)).toEqual([2])
+  })
+
   it('may cost such tombstones and their primary, although a previous one tells its old positions late', async () => {
     const { t, read } = await withDroppedTombstones(1)
     const { handleProgress } = RegionFollower.prototype
