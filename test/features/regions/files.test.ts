@@ -151,6 +151,20 @@ describe('a restart from the files during a cut', () => {
     expect(await read(US, 'rows')).toEqual(KEYS.map(() => 2))
   })
 
+  it('drops its own write from the files if the other region has forgotten a later delete', {
+    tags: ['long']
+  }, async () => {
+    const { t, origin, cache, write, read, end, start } = await twoRegions(8)
+    t.cut(EU, US)
+    await write(US, 'rows', 1)
+    await end(US, 'crash')
+    origin.row = 2
+    await t.until(cache(EU, 'rows').deleteMany([...KEYS, ...FLOOD]))
+    t.heal()
+    await start(US)
+    expect(await read(US, 'rows')).toEqual(KEYS.map(() => 2))
+  })
+
   it('drops a row from the files that was loaded after the change, before its cache is declared', {
     tags: ['long']
   }, async () => {
