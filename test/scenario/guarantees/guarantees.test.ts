@@ -72,6 +72,10 @@ const DEADLINE_MS = 5_100
 const LOAD_MS_MAX = 200
 /** It waits this much longer while its key moves. */
 const MOVE_MS = 1_500
+/** It waits up to 300 ms for a member that has just paused. */
+const LOAD_AFTER_PAUSE_MS_MAX = 350
+/** A side notices within this time that it has no quorum. */
+const UNNOTICED_MS = 2_500
 const OVERLOADED = 'member-0'
 const OVERLOADED_TURN_MS = 1_000
 /** With such turns, the others know of a straggler within this time. */
@@ -83,6 +87,7 @@ const SPLIT_WITH_WITNESS: Row = {
   inject: t => splitWithQuorum(t, '80s', [0, 1], [2, 3, 4]),
   members: 5,
   witness: true,
+  moreSeeds: [154_301_016_000_001],
   mayRemain: wasAddedAtCut,
   mayRead: missesCutOffKey,
   mayFail: (call, fault) => lacksQuorum(call, fault) || isAddOfCutOffKey(call, fault),
@@ -94,6 +99,7 @@ const SPLIT_WITH_MIN_MEMBERS: Row = {
   inject: t => splitWithQuorum(t, '80s', [0, 1], [2, 3, 4]),
   members: 5,
   options: { minMembers: 3 },
+  moreSeeds: [154_301_010_000_001],
   mayRemain: (damage, fault) => wasAddedAtCut(damage, fault) || wasGivenUpAfter(60_000, damage, fault),
   shows: 'restarted',
   mayRead: missesCutOffKey,
@@ -118,6 +124,7 @@ const ROWS: readonly Row[] = [
   {
     fault: 'Split of up to a minute',
     inject: t => split(t, '55s'),
+    moreSeeds: [154_301_006_000_001],
     mayRemain: lacksAddsOfOneSide,
     shows: 'lost',
     mayRead: isReadInSplit,
@@ -260,7 +267,8 @@ async function check(row: Row, seed: number): Promise<void> {
   const limitOf = (call: Call): number => {
     if (mayBeSlow?.(call, fault, app.calls)) return DEADLINE_MS
     if (call.operation !== 'load') return row.waitMsMax
-    return beganInRejoin(call, fault) ? MOVE_MS + LOAD_MS_MAX : LOAD_MS_MAX
+    if (row.fault.startsWith('Split') && beganInHeal(call, fault)) return MOVE_MS + LOAD_MS_MAX
+    return beganInLossOfQuorum(call, fault) ? LOAD_AFTER_PAUSE_MS_MAX : LOAD_MS_MAX
   }
   const isLate = (call: Call): boolean => (call.endMs ?? t.now) - call.startMs > limitOf(call)
   expect(app.calls.filter(call => isLate(call) || (call.error && !mayFail?.(call, fault))).map(describeCall)).toEqual(
@@ -407,7 +415,7 @@ function isAheadOfBackup(read: Call, all: readonly Call[]): boolean {
 /** An add does not wait for its backup, and a side accepts calls until it notices that it has no quorum. */
 function wasAddedAtCut(damage: Damage, fault: Fault): boolean {
   if (damage.cache !== 'counts' || damage.kind !== 'lost') return false
-  const unnoticed = { startMs: fault.startMs - REPLICATION_MS, endMs: fault.startMs + 2_500 }
+  const unnoticed = { startMs: fault.startMs - REPLICATION_MS, endMs: fault.startMs + UNNOTICED_MS }
   return (
     wasNotReplicated(damage, fault) || damage.changes.some(add => lacksQuorum(add, fault) && beganIn(add, unnoticed))
   )
@@ -429,15 +437,28 @@ function missesCutOffKey({ read, kind }: WrongRead, fault: Fault): boolean {
   return kind === 'lost' && isOfCutOffKey(read, fault)
 }
 
-/** Without a witness, the larger side gives up on the keys that only the smaller one holds. */
-function wasGivenUpAfter(ms: number, { kind, changes }: Damage, fault: Fault): boolean {
-  const late = changes.filter(change => isOfCutOffKey(change, fault) && (change.endMs ?? 0) >= fault.startMs + ms)
-  if (kind === 'restarted') return late.some(({ error }) => error === undefined)
-  return kind === 'outdated' && late.some(hasShortTtl)
+/**
+ * Without a witness, the larger side gives up on the keys that only the smaller one holds. That includes the value of a
+ * write that failed there, because it could not reach its backup on the larger side.
+ */
+function wasGivenUpAfter(ms: number, { kind, found, changes }: Damage, fault: Fault): boolean {
+  const late = changes.filter(change => isInSplit(change, fault) && (change.endMs ?? 0) >= fault.startMs + ms)
+  const isCutOff = late.some(change => isOfCutOffKey(change, fault))
+  if (kind === 'restarted') return isCutOff && late.some(({ error }) => error === undefined)
+  const hasFailedThere = changes.some(
+    change => change.value === found && change.error !== undefined && lacksQuorum(change, fault)
+  )
+  return kind === 'outdated' && (isCutOff || hasFailedThere) && late.some(hasShortTtl)
 }
 
-function beganInRejoin(call: Call, { withoutQuorum, endMs }: Fault): boolean {
-  return withoutQuorum.length > 0 && beganIn(call, { startMs: endMs, endMs: endMs + RECONNECT_MS })
+/** Keys move back when a split heals, possibly to a member to which the reader has no link yet. */
+function beganInHeal(call: Call, { endMs }: Period): boolean {
+  return beganIn(call, { startMs: endMs, endMs: endMs + RECONNECT_MS })
+}
+
+/** A member answers nothing while its quorum is unconfirmed. To the others on its side, that looks like a pause. */
+function beganInLossOfQuorum(call: Call, { withoutQuorum, startMs }: Fault): boolean {
+  return withoutQuorum.includes(call.by) && beganIn(call, { startMs, endMs: startMs + UNNOTICED_MS })
 }
 
 function wasChangedInLastSecond({ kind, changes }: Damage, { startMs }: Period): boolean {
