@@ -42,7 +42,9 @@ export const EXCUSES = {
   },
   'a backup from an earlier split answers': {
     section: 'A second fault follows the first',
-    faults: 'The backup was cut off from the reader when that saw the newer version, and another fault followed.'
+    faults:
+      'The backup was cut off from the reader when that saw the newer version. It has copied a later change of that ' +
+      'partition since, and another fault followed.'
   },
   'a replica resumes with its clocks': {
     section: 'A clock is wrong',
@@ -50,7 +52,9 @@ export const EXCUSES = {
   },
   'a replica resumes in a second fault': {
     section: 'A second fault follows the first',
-    faults: 'A replica of the key hung. When it had resumed, the key changed while a member hung or was cut off.'
+    faults:
+      'A replica of the key hung. When it had resumed, the key changed while as many members as held the lost change ' +
+      'hung, were cut off from it, or were gone.'
   },
   'a clear expires in a split': {
     section: 'The mesh forgets what it has removed',

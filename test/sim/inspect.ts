@@ -57,6 +57,12 @@ export function holdersOfVersion(cluster: Cluster, { cache, key, version }: Clie
   )
 }
 
+/** Whether the member has copied a change of this call's partition that is at least as late as the call's version. */
+export function hasCopiedUpTo(cluster: Cluster, member: number, { cache, key, version }: ClientCall): boolean {
+  const copiedStamp = cluster.partsOf(member).replicator.copiedUpTo(partitionOfKey(cache as CacheName, key))
+  return copiedStamp >= Number.parseInt(version ?? '', 36)
+}
+
 /** Returns a test of whether the member is a replica of a key in the table that it has now. */
 export function replicaTestOf(cluster: Cluster, member: number): Hang['wasReplicaOf'] {
   const { topology } = cluster.partsOf(member)

@@ -27,6 +27,8 @@ interface Circumstances {
   readonly isWhole?: boolean
   readonly isOneSplit?: boolean
   readonly couldReach?: boolean
+  readonly hasLaterChange?: boolean
+  readonly unreachable?: number
   readonly holders?: readonly number[]
   readonly hasQuorum?: boolean
   readonly hasShortTombstones?: boolean
@@ -50,7 +52,12 @@ class InventedHistory {
   constructor(given: Circumstances = {}) {
     const { isWhole = true, isOneSplit = true, couldReach = true, holders = [HOLDER] } = given
     const { hasQuorum = false, hasShortTombstones = false } = given
-    const paths = { wasWhole: () => isWhole, wasOneCleanSplit: () => isOneSplit, couldReach: () => couldReach }
+    const paths = {
+      wasWhole: () => isWhole,
+      mostUnreachable: () => given.unreachable ?? 0,
+      wasOneCleanSplit: () => isOneSplit,
+      couldReach: () => couldReach
+    }
     const { excuses, losses } = this
     losses.sample(10_000, 0, 3)
     this.limitations = new Limitations({
@@ -58,6 +65,7 @@ class InventedHistory {
       losses,
       paths,
       holdersOf: () => holders,
+      hasCopiedUpTo: () => given.hasLaterChange === true,
       hasQuorum,
       hasShortTombstones
     })
@@ -206,8 +214,8 @@ describe('an older version than its reader has seen', () => {
 
   excuseTest(
     'a backup from an earlier split answers',
-    { couldReach: false, isOneSplit: false },
-    [{ couldReach: true }, { isOneSplit: true }],
+    { couldReach: false, isOneSplit: false, hasLaterChange: true },
+    [{ couldReach: true }, { isOneSplit: true }, { hasLaterChange: false }],
     faults => {
       const h = new InventedHistory(faults)
       const checker = backupsGoForward(h.losses, h.limitations)
@@ -245,8 +253,8 @@ describe('a cart that has lost a confirmed update', () => {
 
   excuseTest(
     'a replica resumes in a second fault',
-    { ...HANG, withClocks: false, isWhole: false },
-    [...SMALLER_HANGS, { isWhole: true }, { laterMs: 24_000 }],
+    { ...HANG, withClocks: false, unreachable: 2 },
+    [...SMALLER_HANGS, { unreachable: 1 }, { laterMs: 24_000 }],
     loseUpdate
   )
 })

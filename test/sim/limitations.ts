@@ -21,14 +21,17 @@ const DEADLINE_MS = 5_000
 const MERGE_MS = 60_000
 
 type Key = Pick<ClientCall, 'cache' | 'key'>
+type ConfirmedChange = ClientCall & { readonly acked: number }
 type Read = Key & Span & Pick<ClientCall, 'member'>
 
 export interface LimitationsDeps {
   readonly excuses: Excuses
   readonly losses: Losses
-  readonly paths: Pick<Paths, 'wasWhole' | 'wasOneCleanSplit' | 'couldReach'>
+  readonly paths: Pick<Paths, 'wasWhole' | 'mostUnreachable' | 'wasOneCleanSplit' | 'couldReach'>
   /** The members that store the version which this call has returned. */
   readonly holdersOf: (call: ClientCall) => readonly number[]
+  /** Whether the member has a change of the call's partition that is at least as late as the call's version. */
+  readonly hasCopiedUpTo: (member: number, call: ClientCall) => boolean
   readonly hasQuorum: boolean
   readonly hasShortTombstones: boolean
 }
@@ -104,10 +107,12 @@ export class Limitations implements Checker {
     return excuses.accept('the previous primary is late', hadFaults)
   }
 
-  /** `seen` has returned the newer version. */
+  /** `seen` has returned the newer version. A later change from its own side makes the backup look up to date. */
   isBackupOfOtherSide(read: ClientCall, seen: ClientCall): boolean {
-    const { excuses, paths, holdersOf } = this.#deps
-    const wasApart = holdersOf(read).some(holder => !paths.couldReach(read.member, holder, seen.endedMs))
+    const { excuses, paths, holdersOf, hasCopiedUpTo } = this.#deps
+    const wasApart = holdersOf(read).some(
+      holder => !paths.couldReach(read.member, holder, seen.endedMs) && hasCopiedUpTo(holder, seen)
+    )
     const hadFaults = wasApart && !paths.wasOneCleanSplit(seen.beganMs)
     return excuses.accept('a backup from an earlier split answers', hadFaults)
   }
@@ -118,14 +123,17 @@ export class Limitations implements Checker {
    * `isComplete` says whether the final value has all the given changes. A counter does not show which of its changes
    * are missing, so this leaves out all that an excuse covers, and asks again.
    */
-  explainsLoss<C extends ClientCall>(changes: readonly C[], isComplete: (changes: readonly C[]) => boolean): boolean {
+  explainsLoss<C extends ConfirmedChange>(
+    changes: readonly C[],
+    isComplete: (changes: readonly C[]) => boolean
+  ): boolean {
     const excuseOf = new Map(changes.map(change => [change, this.#excuseOfLoss(change)]))
     if (!isComplete(changes.filter(change => excuseOf.get(change) === undefined))) return false
     for (const name of excuseOf.values()) if (name !== undefined) this.#deps.excuses.accept(name, true)
     return true
   }
 
-  #excuseOfLoss(change: ClientCall): ExcuseName | undefined {
+  #excuseOfLoss(change: ConfirmedChange): ExcuseName | undefined {
     const missedBy = this.#deps.losses.hangs.filter(
       hang =>
         hang.toMs - hang.fromMs >= SUSPECT_MS && hang.wasReplicaOf(change) && change.endedMs >= hang.fromMs - SPREAD_MS
@@ -140,10 +148,14 @@ export class Limitations implements Checker {
     return withClocks && change.beganMs <= untilMs && this.#changesOf(change).some(isOnResume)
   }
 
-  #resumedApart({ toMs }: Hang, change: ClientCall): boolean {
+  /** The change was on its primary and `acked` backups. As many members must be out of the replica's reach, or gone. */
+  #resumedApart({ member, toMs }: Hang, change: ConfirmedChange): boolean {
     const { losses, paths } = this.#deps
-    const isInSecondFault = ({ beganMs, endedMs }: ClientCall): boolean =>
-      endedMs > toMs && !losses.wasInSync(toMs, beganMs) && !paths.wasWhole(toMs, endedMs)
+    const isInSecondFault = ({ beganMs, endedMs }: ClientCall): boolean => {
+      if (endedMs <= toMs || losses.wasInSync(toMs, beganMs)) return false
+      const unreachable = paths.mostUnreachable(member, toMs, endedMs)
+      return unreachable > 0 && unreachable + losses.goneCount(change.beganMs, endedMs) > change.acked
+    }
     return !losses.wasInSync(toMs, change.beganMs) && this.#changesOf(change).some(isInSecondFault)
   }
 

@@ -153,6 +153,13 @@ export class Losses {
     return this.#losses.some(({ atMs }) => atMs >= fromMs && atMs <= toMs)
   }
 
+  /** The number of members that were lost or have left in that time. */
+  goneCount(fromMs: number, toMs: number): number {
+    const isWithin = ({ atMs }: { readonly atMs: number }): boolean => fromMs <= atMs && atMs <= toMs
+    const lost = this.#losses.filter(isWithin).reduce((sum, { members }) => sum + members, 0)
+    return lost + this.#leaves.filter(isWithin).length
+  }
+
   /** True if a machine lost its power between the last moment in sync before `fromMs`, and `toMs`. */
   wasMachineLostSinceInSync(fromMs: number, toMs: number): boolean {
     const [inSyncMs] = this.#lastInSyncBefore(fromMs)

@@ -23,6 +23,8 @@ export class Paths {
   readonly #brokenAtMs = new Map<string, number>()
   readonly #splits: Period[] = []
   readonly #reachabilities: Reachability[] = []
+  /** How many live members each running one could not reach, at each sample with any. */
+  readonly #unreachable = new Map<number, { readonly atMs: number; readonly count: number }[]>()
   /** When each member last reached each other one, directly or through a third one. */
   readonly #reachedMs = new Map<number, Map<number, number>>()
 
@@ -41,10 +43,19 @@ export class Paths {
     this.noteReached()
     const reachability = this.#reachabilityNow()
     if (reachability.reached !== this.#reachabilities.at(-1)?.reached) this.#reachabilities.push(reachability)
+    this.#noteUnreachable(reachability)
     const last = this.#splits.at(-1)
     const isOpen = last?.toMs === Number.POSITIVE_INFINITY
     if (this.#isSplit() && !isOpen) this.#splits.push({ fromMs: now, toMs: Number.POSITIVE_INFINITY })
     else if (last !== undefined && isOpen && !this.#isSplit()) last.toMs = now
+  }
+
+  #noteUnreachable({ fromMs, reachedBy }: Reachability): void {
+    for (const [one, reached] of reachedBy) {
+      const count = reachedBy.size - reached.length
+      if (count > 0 && this.#cluster().canReach(one, one))
+        this.#unreachable.getOrInsert(one, []).push({ atMs: fromMs, count })
+    }
   }
 
   /** Records only who reaches whom at this moment. */
@@ -102,6 +113,12 @@ export class Paths {
   wasWhole(fromMs: number, toMs: number): boolean {
     const before = this.#reachabilities.findLastIndex(reachability => reachability.fromMs <= fromMs)
     return this.#reachabilities.slice(Math.max(0, before)).every(each => each.isWhole || each.fromMs > toMs)
+  }
+
+  /** The most live members to which this one had no direct path at once, while it was running in that time. */
+  mostUnreachable(one: number, fromMs: number, toMs: number): number {
+    const samples = this.#unreachable.get(one) ?? []
+    return Math.max(0, ...samples.filter(({ atMs }) => fromMs <= atMs && atMs <= toMs).map(({ count }) => count))
   }
 
   /** True if the two had a direct path at that time. */
