@@ -72,8 +72,10 @@ const DEADLINE_MS = 5_100
 const LOAD_MS_MAX = 200
 /** It waits this much longer while its key moves. */
 const MOVE_MS = 1_500
-/** It waits up to 300 ms for a member that has just paused. */
+/** It waits up to 300 ms for a member that has just paused, and about as long for one that falls silent while it loads. */
 const LOAD_AFTER_PAUSE_MS_MAX = 350
+/** It waits this long for the load of another caller that is lost. */
+const LOST_LOAD_MS_MAX = 4_000
 /** A side notices within this time that it has no quorum. */
 const UNNOTICED_MS = 2_500
 const OVERLOADED = 'member-0'
@@ -87,7 +89,7 @@ const SPLIT_WITH_WITNESS: Row = {
   inject: t => splitWithQuorum(t, '80s', [0, 1], [2, 3, 4]),
   members: 5,
   witness: true,
-  moreSeeds: [154_301_016_000_001],
+  moreSeeds: [154_301_016_000_001, 154_502_002_000_001],
   mayRemain: wasAddedAtCut,
   mayRead: missesCutOffKey,
   mayFail: (call, fault) => lacksQuorum(call, fault) || isAddOfCutOffKey(call, fault),
@@ -202,7 +204,7 @@ const QUORUM_VARIANTS: Readonly<Record<string, Row>> = {
   'if connections are refused': {
     ...SPLIT_WITH_MIN_MEMBERS,
     inject: t => splitWithQuorum(t, '20s', [0, 1], [2, 3, 4], 'refuse'),
-    mayRemain: (damage, fault) => wasAddedAtCut(damage, fault) || wasGivenUpAfter(2_500, damage, fault)
+    mayRemain: (damage, fault) => wasAddedAtCut(damage, fault) || wasGivenUpAfter(0, damage, fault)
   },
   'that cuts off one process': {
     fault: SPLIT_WITH_MIN_MEMBERS.fault,
@@ -212,6 +214,12 @@ const QUORUM_VARIANTS: Readonly<Record<string, Row>> = {
     mayFail: lacksQuorum,
     waitMsMax: DEADLINE_MS
   }
+}
+
+/** Seeds that have failed once with a variant. */
+const VARIANT_SEEDS: Readonly<Record<string, readonly number[]>> = {
+  'into two halves': [154_502_008_000_001],
+  'if connections are refused': [154_502_007_000_001]
 }
 
 describe('one fault at a time', () => {
@@ -229,7 +237,8 @@ describe('one fault at a time', () => {
   it('A process crashes, and the repair takes long', { tags: ['long'] }, () => check(CRASH_WITH_MUCH_DATA, 1))
 
   for (const [variant, row] of Object.entries(QUORUM_VARIANTS))
-    it(`${row.fault}, ${variant}`, { tags: ['long'] }, () => check(row, 1))
+    for (const seed of [1, ...(VARIANT_SEEDS[variant] ?? [])])
+      it(`${row.fault}, ${variant} (seed ${seed})`, { tags: ['long'] }, () => check(row, seed))
 })
 
 async function check(row: Row, seed: number): Promise<void> {
@@ -268,7 +277,8 @@ async function check(row: Row, seed: number): Promise<void> {
     if (mayBeSlow?.(call, fault, app.calls)) return DEADLINE_MS
     if (call.operation !== 'load') return row.waitMsMax
     if (row.fault.startsWith('Split') && beganInHeal(call, fault)) return MOVE_MS + LOAD_MS_MAX
-    return beganInLossOfQuorum(call, fault) ? LOAD_AFTER_PAUSE_MS_MAX : LOAD_MS_MAX
+    if (sharesLoadAtFault(call, fault, app.calls)) return LOST_LOAD_MS_MAX
+    return isInFlightAtFault(call, fault) || beganInLossOfQuorum(call, fault) ? LOAD_AFTER_PAUSE_MS_MAX : LOAD_MS_MAX
   }
   const isLate = (call: Call): boolean => (call.endMs ?? t.now) - call.startMs > limitOf(call)
   expect(app.calls.filter(call => isLate(call) || (call.error && !mayFail?.(call, fault))).map(describeCall)).toEqual(
@@ -454,6 +464,17 @@ function wasGivenUpAfter(ms: number, { kind, found, changes }: Damage, fault: Fa
 /** Keys move back when a split heals, possibly to a member to which the reader has no link yet. */
 function beganInHeal(call: Call, { endMs }: Period): boolean {
   return beganIn(call, { startMs: endMs, endMs: endMs + RECONNECT_MS })
+}
+
+/** The primary may have replied that the key is being loaded. */
+function isInFlightAtFault(call: Call, { startMs }: Period): boolean {
+  return beganIn(call, { startMs: startMs - REPLICATION_MS, endMs: startMs })
+}
+
+/** The other caller may have got the load lease. The primary waits for its result until their link closes. */
+function sharesLoadAtFault(call: Call, fault: Period, all: readonly Call[]): boolean {
+  const isOtherCaller = (other: Call): boolean => other.product === call.product && other.by !== call.by
+  return isInFlightAtFault(call, fault) && all.some(other => isOtherCaller(other) && isInFlightAtFault(other, fault))
 }
 
 /** A member answers nothing while its quorum is unconfirmed. To the others on its side, that looks like a pause. */

@@ -51,6 +51,8 @@ export interface Call {
   readonly partition?: number
   /** The primary and the backup of that partition when the call began. */
   readonly replicas?: readonly string[]
+  /** The key of a `load`. */
+  readonly product?: string
   /** A `get` has found a value that was confirmed before it began. */
   isHit?: boolean
   /** Undefined while the call is pending, and forever if its process has died. */
@@ -205,7 +207,7 @@ export class Workload {
   /** One request of a user, which makes a call to each cache. */
   #request(by: number): void {
     const product = `${this.#random.integer(KEYS_PER_CACHE)}`
-    void this.#track(this.#call('load', by), mesh(this.#t, by).cache('products').get(product))
+    void this.#track({ ...this.#call('load', by), product }, mesh(this.#t, by).cache('products').get(product))
     void this.#readSession(by)
     this.#changeSession(by)
     this.#changePage(by)
