@@ -32,6 +32,8 @@ interface Fault extends Period {
   readonly withoutQuorum: readonly number[]
   /** The partitions whose primary and backup were both among them when it began. */
   readonly cutOffPartitions: readonly number[]
+  /** The reads with a loader that were in flight when it began. */
+  readonly openLoads: readonly Call[]
 }
 
 interface Row {
@@ -117,6 +119,7 @@ const ROWS: readonly Row[] = [
   {
     fault: 'A machine is lost',
     inject: loseMachine,
+    moreSeeds: [154_502_016_000_001],
     members: 4,
     options: index => ({ host: index < 2 ? 'lost' : 'other' }),
     mayRemain: wasNotReplicated,
@@ -204,7 +207,9 @@ const QUORUM_VARIANTS: Readonly<Record<string, Row>> = {
   'if connections are refused': {
     ...SPLIT_WITH_MIN_MEMBERS,
     inject: t => splitWithQuorum(t, '20s', [0, 1], [2, 3, 4], 'refuse'),
-    mayRemain: (damage, fault) => wasAddedAtCut(damage, fault) || wasGivenUpAfter(0, damage, fault)
+    // Only writes that depend on the old value wait until the smaller side has noticed the split.
+    mayRemain: (damage, fault) =>
+      wasAddedAtCut(damage, fault) || wasGivenUpAfter(damage.kind === 'restarted' ? UNNOTICED_MS : 0, damage, fault)
   },
   'that cuts off one process': {
     fault: SPLIT_WITH_MIN_MEMBERS.fault,
@@ -254,13 +259,14 @@ async function check(row: Row, seed: number): Promise<void> {
 
   const startMs = t.now
   const replicas = times(BUSY_PARTITIONS, partition => t.partsOf(0).topology.replicasOf(partition, 1))
+  const openLoads = app.calls.filter(({ operation, endMs }) => operation === 'load' && endMs === undefined)
   app.readClosely()
   await row.inject(t, app)
   app.readClosely()
   const withoutQuorum = [...app.serving].filter(index => !mesh(t, index).hasQuorum)
   const isCutOff = (id: string): boolean => withoutQuorum.some(index => mesh(t, index).id === id)
   const cutOffPartitions = replicas.flatMap((ids, partition) => (ids.every(isCutOff) ? [partition] : []))
-  const fault = { startMs, endMs: t.now, withoutQuorum, cutOffPartitions }
+  const fault = { startMs, endMs: t.now, withoutQuorum, cutOffPartitions, openLoads }
   await t.run('3s')
   app.stop()
   await t.run('10s')
@@ -277,8 +283,9 @@ async function check(row: Row, seed: number): Promise<void> {
     if (mayBeSlow?.(call, fault, app.calls)) return DEADLINE_MS
     if (call.operation !== 'load') return row.waitMsMax
     if (row.fault.startsWith('Split') && beganInHeal(call, fault)) return MOVE_MS + LOAD_MS_MAX
-    if (sharesLoadAtFault(call, fault, app.calls)) return LOST_LOAD_MS_MAX
-    return isInFlightAtFault(call, fault) || beganInLossOfQuorum(call, fault) ? LOAD_AFTER_PAUSE_MS_MAX : LOAD_MS_MAX
+    if (sharesInterruptedLoad(call, fault)) return LOST_LOAD_MS_MAX
+    // The primary of an open load may have replied that the key is being loaded.
+    return openLoads.includes(call) || beganInLossOfQuorum(call, fault) ? LOAD_AFTER_PAUSE_MS_MAX : LOAD_MS_MAX
   }
   const isLate = (call: Call): boolean => (call.endMs ?? t.now) - call.startMs > limitOf(call)
   expect(app.calls.filter(call => isLate(call) || (call.error && !mayFail?.(call, fault))).map(describeCall)).toEqual(
@@ -466,15 +473,10 @@ function beganInHeal(call: Call, { endMs }: Period): boolean {
   return beganIn(call, { startMs: endMs, endMs: endMs + RECONNECT_MS })
 }
 
-/** The primary may have replied that the key is being loaded. */
-function isInFlightAtFault(call: Call, { startMs }: Period): boolean {
-  return beganIn(call, { startMs: startMs - REPLICATION_MS, endMs: startMs })
-}
-
 /** The other caller may have got the load lease. The primary waits for its result until their link closes. */
-function sharesLoadAtFault(call: Call, fault: Period, all: readonly Call[]): boolean {
-  const isOtherCaller = (other: Call): boolean => other.product === call.product && other.by !== call.by
-  return isInFlightAtFault(call, fault) && all.some(other => isOtherCaller(other) && isInFlightAtFault(other, fault))
+function sharesInterruptedLoad({ product, by, startMs }: Call, fault: Fault): boolean {
+  const isShared = fault.openLoads.some(other => other.product === product && other.by !== by)
+  return isShared && startMs <= fault.startMs + LOST_LOAD_MS_MAX
 }
 
 /** A member answers nothing while its quorum is unconfirmed. To the others on its side, that looks like a pause. */

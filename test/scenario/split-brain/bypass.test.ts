@@ -85,6 +85,8 @@ describe.each([
 
   it('loads keep their limit, and their batches', async () => {
     const { t, db, rows, batched } = await cutOff(quorum)
+    // While other members are still in its view, it takes only its share of the limit.
+    while (mesh(t, 0).members.length > 1) await t.world.step()
     await t.until(Promise.all([...KEYS.map(key => rows.get(key)), batched.getMany(KEYS)]))
     expect([db.mostRunning, db.batches]).toEqual([CONCURRENCY, [KEYS]])
   })
