@@ -9,6 +9,7 @@ import { noLog } from '../../../lib/base/ports/runtime.ts'
 import { FrameBuilder } from '../../../lib/cluster/rpc/frame.ts'
 import { DiskFollower } from '../../../lib/features/persist/disk-follower.ts'
 import type { DiskPart } from '../../../lib/features/persist/frame.ts'
+import { Replay } from '../../../lib/features/persist/replay.ts'
 import type { LocalMember } from '../../../lib/member/local-member.ts'
 import { SimDisk } from '../../../lib/sim/disk.ts'
 import { Store } from '../../../lib/store/store.ts'
@@ -1053,9 +1054,13 @@ describe('a disk', () => {
     await write(t, 'old')
     await t.until(mesh(t, 3).leave())
     t.diskOf(3).delayMs = 8_000
+    const undo = vi.spyOn(Replay.prototype, 'undo')
     t.restart(3)
-    // The member opens its files, and reads one frame.
+    // The member opens its files, and reads one frame. It needs a second one if the first is from before the members had
+    // agreed on the time at which they began to serve.
     await t.run('17s')
+    if (undo.mock.calls.length === 0) await t.run('8s')
+    expect(undo).toHaveBeenCalled()
     t.crash(2)
     await t.until(Promise.all(KEYS.map(key => products<string>(t, 0).update(key, old => `${old}er`))))
     // The start must keep the copies that have arrived meanwhile.
