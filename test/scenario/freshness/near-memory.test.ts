@@ -65,7 +65,8 @@ describe('near copies', () => {
     const t = await formed(2, { seed: 12_202, start, options })
     const locks = createLocks(mesh(t, SMALL))
     const names = times(10, i => `job ${i}`)
-    for (const name of names) expect(await t.until(locks.tryAcquire(name, { ttl: '1m' }))).toBeDefined()
+    const held = await t.until(Promise.all(names.map(name => locks.tryAcquire(name, { ttl: '1m' }))))
+    expect(held).not.toContain(undefined)
     const sessions = mesh(t, SMALL).cache('sessions')
     const ids = keysOf(t, SMALL, 217, { cache: 'sessions' })
     await write(t, sessions, ids, 4 * KB)
@@ -78,6 +79,8 @@ describe('near copies', () => {
     expect(mesh(t, SMALL).stats()).toMatchObject({ records: before.records, evictionsTotal: 0 })
     expect(ids.filter(id => sessions.peek(id) === undefined)).toEqual([])
     expect(usedBytes(mesh(t, SMALL))).toBeLessThanOrEqual(MEMORY)
+    // A lock is renewed in real time, which would disturb later tests.
+    await t.until(Promise.all(held.map(lock => lock?.release())))
   })
 
   it('that are read again outlast those that were read once', async () => {

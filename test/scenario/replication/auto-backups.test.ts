@@ -133,7 +133,7 @@ it('a flood of loads removes no backup of a session or a lock', { tags: ['long']
   await t.until(sessionsOf(0).setMany(ids.map(id => [id, id])))
   const [locks, , otherLocks] = t.meshes.map(member => createLocks(member))
   const names = times(6, i => `job-${i}`)
-  await t.until(Promise.all(names.map(name => locks?.tryAcquire(name, { ttl: '1m' }))))
+  const held = await t.until(Promise.all(names.map(name => locks?.tryAcquire(name, { ttl: '1m' }))))
   await readAll(5)
   expect(t.meshes.map(member => member.stats().backupPartitionsDroppedTotal)).toEqual([0, 0, 0])
   t.crash(1)
@@ -142,6 +142,8 @@ it('a flood of loads removes no backup of a session or a lock', { tags: ['long']
   expect(await t.until(Promise.all(names.map(name => otherLocks?.tryAcquire(name))))).toEqual(
     names.map(() => undefined)
   )
+  // A lock is renewed in real time, which would disturb later tests.
+  await t.until(Promise.all(held.map(lock => lock?.release())))
 })
 
 describe('a backup does not keep the old value of a key', () => {

@@ -76,6 +76,8 @@ describe('the members', () => {
   it('vote only if they have keys, and the others follow the voters', async () => {
     makeClient(4)
     const t = await withWitness(5, 15_114, { options: weighing([1, 1, 1, 0, 0]) })
+    // Nobody finds a member without a row. If its first read came before the rows of the others, it needs a second one.
+    await t.until(mesh(t, 3).ready(), '4s')
     expect([...rowsOf(t).keys()].sort()).toEqual([...idsOf(t, 0, 1, 2), 'voters'])
     expect(serving(t)).toEqual([0, 1, 2, 3, 4])
     t.cut([0, 3, 4], [1, 2])
