@@ -37,7 +37,7 @@ import { type MovedWrites, type OpenWrite, rowName } from './moved-writes.ts'
 const TOKENS_MAX = 65_536
 /** Maximum lifetime of a token. */
 const LIFE_MS_MAX = 60 * 60_000
-/** Maximum number of notices kept for disconnected issuers. Beyond it the oldest is dropped, and its token expires. */
+/** Maximum number of notices kept for unresponsive issuers. Beyond it the oldest is dropped, and its token expires. */
 const UNSENT_MAX = 1_024
 /** How long a refused `set` or `delete` reserves its key. It retries within half of this time (`origin-writes.ts`). */
 const RESERVED_MS = 200
@@ -51,7 +51,8 @@ interface KeyTokens extends OpenWrite {
   isContested: boolean
 }
 
-export interface FencingTokensDeps extends Pick<Context, 'self' | 'clock' | 'random' | 'links' | 'outbox'> {
+export interface FencingTokensDeps
+  extends Pick<Context, 'self' | 'clock' | 'random' | 'links' | 'outbox' | 'topology'> {
   readonly moved: Pick<MovedWrites, 'report' | 'stampsOf'>
   /** A token has not come back with its write. The origin may have a value that the primary does not know. */
   readonly onAbandoned: (write: OpenWrite) => Promise<void> | undefined
@@ -60,7 +61,7 @@ export interface FencingTokensDeps extends Pick<Context, 'self' | 'clock' | 'ran
 export class FencingTokens {
   readonly #deps: FencingTokensDeps
   readonly #byKey = new HighChurnMap<string, KeyTokens>()
-  /** Notices for issuers without a link. One that has hung gets its keys back, and its open tokens would block them. */
+  /** Notices for unresponsive issuers. One that has hung gets its keys back, and its open tokens would block them. */
   readonly #unsent: (readonly [PeerId, MessageOf<'tokenOver'>])[] = []
   /** Until then, comparisons wait for a refused `set` or `delete` of the key. */
   readonly #reservedUntilMs = new LRUCache<string, number>({ maxSize: RESERVED_MAX, sizeCalculation: () => 1 })
@@ -146,11 +147,12 @@ export class FencingTokens {
   }
 
   #send(issuer: PeerId, notice: MessageOf<'tokenOver'>): void {
-    if (this.#deps.links.has(issuer)) this.#deps.outbox.post(issuer, 0, notice)
-    else {
-      this.#unsent.push([issuer, notice])
-      if (this.#unsent.length > UNSENT_MAX) this.#unsent.shift()
-    }
+    const { links, outbox, topology } = this.#deps
+    if (links.has(issuer)) outbox.post(issuer, 0, notice)
+    // The link to a member that hangs may close before that member has read the notice.
+    if (topology.isResponsive(issuer)) return
+    this.#unsent.push([issuer, notice])
+    if (this.#unsent.length > UNSENT_MAX) this.#unsent.shift()
   }
 
   /** The key was changed without a token. The values of open tokens may be older than that, so they are not cached. */

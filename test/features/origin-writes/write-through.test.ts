@@ -629,8 +629,9 @@ describe('during a write-through', () => {
     expect(origin.calls).toBe(0)
   })
 
-  it('leaves no token at a primary that hangs meanwhile, and comes back', async () => {
-    const { t, origin } = await startMesh(2059)
+  // With the second seed, the write completes just before the link to that primary closes.
+  it.each([2059, 154_619_000_002_059])('leaves no token at a primary that hangs meanwhile (seed %i)', async seed => {
+    const { t, origin } = await startMesh(seed)
     const key = keyOf(t, 1)
     await t.until(products(t, 0).set(key, 1))
     origin.beforeMs = () => 100
