@@ -45,7 +45,7 @@ it('says that the member has left, and does not blame the thread that has exited
   const t = await formed(2, { seed: 1 })
   const member = await application(t, () => [THREAD_ADDRESS])
   // The application waits for this call after its thread has exited.
-  const slow = member.cache('products', { ttl: '1h' }).getOrSet('key', () => t.sleep('1m'))
+  const slow = member.cache('products', { ttl: '1h', loadTimeout: '2m' }).getOrSet('key', () => t.sleep('1m'))
   watch(t, slow)
   const leaving = watch(t, member.leave({ timeout: '20s' }))
   while (mesh(t, 0).state !== 'left') await t.run('1ms')

@@ -1,9 +1,7 @@
 /** The debug lines of replication show who led a partition in which epoch, and whose logs it merged. */
 import { expect, it, vi } from 'vitest'
-import { encodeKey } from '../../../lib/base/codec/keys.ts'
 import { type Logger, noLog } from '../../../lib/base/ports/runtime.ts'
 import { PARTITIONS } from '../../../lib/cluster/placement/hash.ts'
-import { namespaceOf } from '../../../lib/cluster/topology/cache-definition.ts'
 import { Partition, type Transition } from '../../../lib/replication/state/partition.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { keysHeldBy } from '../../support/copied.ts'
@@ -81,33 +79,30 @@ it('names a member that did not reply to a takeover', async () => {
   )
 })
 
-it('shows which log a primary adopts or merges after a split', async () => {
+it('shows which log a primary merges after a split', async () => {
   const { t, lines } = await withLog(2, 13_602)
-  const [ofBoth, ofOne] = keysInTwoPartitions(t)
-  await t.until(products(t, 0).setMany([ofBoth, ofOne].map(key => [key, 'before'])))
+  const key = keyOf(t, 0)
+  await t.until(products(t, 0).set(key, 'before'))
   t.cut([0], [1])
   await t.run('10s')
-  for (const value of times(3, i => i)) await t.until(products(t, 0).set(ofBoth, value))
-  await t.until(products(t, 1).setMany([ofBoth, ofOne].map(key => [key, 'apart'])))
+  for (const value of times(3, i => i)) await t.until(products(t, 0).set(key, value))
+  await t.until(products(t, 1).set(key, 'apart'))
   t.heal()
   await t.run('10s')
-  expect(sentencesOf(await linesAbout(t, lines, 0, ofBoth))).toContain(
-    'member member-0[1] merged the log of member-1[2]'
-  )
-  expect(sentencesOf(await linesAbout(t, lines, 0, ofOne))).toContain(
-    'member member-0[1] adopted the log of member-1[2]'
-  )
+  expect(sentencesOf(await linesAbout(t, lines, 0, key))).toContain('member member-0[1] merged the log of member-1[2]')
 })
 
-/** Two keys whose primary is member 0. */
-function keysInTwoPartitions(t: Cluster): [string, string] {
-  const { topology } = t.partsOf(0)
-  const keys = keysHeldBy(t, 20, 0)
-  const byPartition = new Map(
-    keys.map(key => [topology.partitionOf(namespaceOf('products', 1), encodeKey(key, 'products')), key])
-  )
-  return [...byPartition.values()].slice(0, 2) as [string, string]
-}
+it('shows which log a primary adopts after it has hung', async () => {
+  const { t, lines } = await withLog(2, 13_602)
+  const key = keyOf(t, 0)
+  await t.until(products(t, 0).set(key, 'before'))
+  t.pause(0)
+  await t.run('10s')
+  await t.until(products(t, 1).set(key, 'meanwhile'))
+  t.resume(0)
+  await t.run('10s')
+  expect(sentencesOf(await linesAbout(t, lines, 0, key))).toContain('member member-0[1] adopted the log of member-1[2]')
+})
 
 it('shows that a backup refuses the write of a deposed primary', async () => {
   const { t, lines } = await withLog(2, 13_603)

@@ -248,6 +248,8 @@ it('no update is refused after a deploy that kills each process as soon as its s
     t.restart(next)
     await t.until(new Promise(resolve => mesh(t, next).on('ready', resolve)))
     t.crash(old)
+    // A newcomer that still finds a crashed process in the view has never had a link to it, and cannot prove its exit.
+    while (mesh(t, 0).members.some(({ id }) => id === mesh(t, old).id)) await t.world.step()
   }
   await t.run('1s')
   const keys = times(200, i => `new-${i}`)
