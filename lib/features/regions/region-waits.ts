@@ -91,6 +91,8 @@ export class RegionWaits {
     const own = topology.table().partitionsOf(topology.self)
     const used = own.filter(partition => store.lastPosition(partition) > 0)
     const positions = new Map(used.map(partition => [partition, store.lastPosition(partition)]))
+    // A purge moves the end of a log without a signal, and the cursor would follow only at the next tick.
+    for (const follower of followers) follower.look()
     const late = (): RegionFollower[] => followers.filter(follower => !follower.hasReceived(positions, atMs))
     await waitUntil(clock, endMs, () => isMoved() || late().length === 0)
     return isMoved() || replicator.syncing > 0 ? [topology.self] : late().map(({ region }) => region)

@@ -861,8 +861,8 @@ describe('a region that asks another one', () => {
 })
 
 describe('waitForBackups with regions', () => {
-  it('waits until the other region has heard of every change', async () => {
-    const { t, write, read } = await twoRegions(19, { tags: () => ['all'] })
+  it.each([19, 154_633_000_000_019])('waits until the other region has every change (seed %i)', async seed => {
+    const { t, write, read } = await twoRegions(seed, { tags: () => ['all'] })
     const changes = [
       () => Promise.all(KEYS.map(key => products(t, 1).delete(key))),
       () => products(t, 1).clear(),
