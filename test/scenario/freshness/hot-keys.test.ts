@@ -33,7 +33,8 @@ function expectHottest(t: Cluster, perSecond: number): void {
   const [hottest] = mesh(t, 0).hotKeys()
   expect(hottest).toMatchObject({ cache: 'products', key: 'k' })
   expect(hottest?.perSecond).toBeGreaterThan(0.7 * perSecond)
-  expect(hottest?.perSecond).toBeLessThan(1.3 * perSecond)
+  // The last window may get two reports of a holder. That alone adds 30 % to the moving average.
+  expect(hottest?.perSecond).toBeLessThan(1.4 * perSecond)
   expect(hottest?.bytesPerSecond).toBeGreaterThan(hottest?.perSecond as number)
   expect(mesh(t, 0).stats().hotKeys).toBe(1)
 }
