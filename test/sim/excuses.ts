@@ -120,6 +120,12 @@ export const EXCUSES = {
       'Each region besides the writer and the reader had deleted more keys of that cache than it can remember. ' +
       'That, or a cut of the region which followed, was less than 5 s ago when the value was written.'
   },
+  'a list of copies is retransmitted': {
+    section: 'Regions replicate asynchronously',
+    faults:
+      'Packets are lost, and the region of the writer lacks the value. Another region had deleted more keys of that ' +
+      'cache than it can remember, and had not reported that yet when the value was written.'
+  },
 
   // ── the model of one partition ──
   'a new primary failed while it sent its log': {

@@ -55,3 +55,18 @@ it.each([
   await t.until(mesh(t, WRITER).cache('notes').delete('0'))
   await expect(judge()).rejects.toThrow('a region has all copies again')
 })
+
+it.each([
+  ['lost packets and a flood in the other region', 0.01, READER, true],
+  ['no lost packets', 0, READER, false],
+  ['a flood in its own region', 0.01, WRITER, false]
+])('judges a copy that only its writer lacks, with %s', async (_, loss, flooded, isExcused) => {
+  const { t, notes } = await startRegions(2)
+  notes.flooded(flooded)
+  await notes.add(WRITER, WRITER)
+  await t.until(mesh(t, WRITER).cache('notes').delete('0'))
+  t.network.faults.loss = loss
+  const judged = notes.judge([{ region: WRITER, index: WRITER }])
+  if (isExcused) await expect(judged).resolves.toBeUndefined()
+  else await expect(judged).rejects.toThrow('a region has all copies again')
+})

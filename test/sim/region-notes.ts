@@ -3,7 +3,8 @@
  * of them after the faults.
  *
  * The known limitation needs three regions (regions.md R3). One that has forgotten deletes tells the others which copies
- * it has, and they drop the rest. That includes a new copy of the third region, if it has not got that yet.
+ * it has, and they drop the rest. That includes a new copy of the third region, if it has not got that yet. The
+ * writer itself drops its copy if that list crosses the copy, and a retransmission delays it until after the receipt.
  */
 import type { Cache } from '../../lib/api/cache.ts'
 import type { Cluster } from '../../lib/testing.ts'
@@ -69,7 +70,7 @@ export class RegionNotes {
     for (const { region, index } of members)
       for (const note of this.#notes) {
         if ((await this.#t.until(this.#at(index).get(note.key))) !== undefined) continue
-        if (!this.#excuses.accept('a third region forgot deletes', this.#mayLack(region, note)))
+        if (!this.#isExcused(region, note))
           throw new Error(`a region has all copies again: member ${index} lacks note ${note.key}`)
         lost.add(note)
       }
@@ -80,7 +81,15 @@ export class RegionNotes {
     return (this.#toldMs.get(region) ?? 0) > this.#t.now
   }
 
-  /** The writer itself loses a note only after both other regions have made each other drop it. */
+  #isExcused(reader: number, note: Note): boolean {
+    const mayHaveCrossed = reader === note.writer && note.forgetful.some(region => region !== note.writer)
+    return (
+      this.#excuses.accept('a third region forgot deletes', this.#mayLack(reader, note)) ||
+      this.#excuses.accept('a list of copies is retransmitted', mayHaveCrossed && this.#t.network.faults.loss > 0)
+    )
+  }
+
+  /** The writer itself loses a note if both other regions have made each other drop it. */
   #mayLack(reader: number, { writer, forgetful }: Note): boolean {
     const others = this.#regions.filter(region => region !== reader && region !== writer)
     return this.#regions.length > 2 && others.every(region => forgetful.includes(region))
