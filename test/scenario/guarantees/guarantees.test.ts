@@ -103,7 +103,7 @@ const SPLIT_WITH_MIN_MEMBERS: Row = {
   inject: t => splitWithQuorum(t, '80s', [0, 1], [2, 3, 4]),
   members: 5,
   options: { minMembers: 3 },
-  moreSeeds: [154_301_010_000_001],
+  moreSeeds: [154_301_010_000_001, 154_701_014_000_001],
   mayRemain: (damage, fault) => wasAddedAtCut(damage, fault) || wasGivenUpAfter(60_000, damage, fault),
   shows: 'restarted',
   mayRead: missesCutOffKey,
@@ -285,7 +285,7 @@ async function check(row: Row, seed: number): Promise<void> {
     if (row.fault.startsWith('Split') && beganInHeal(call, fault)) return MOVE_MS + LOAD_MS_MAX
     if (sharesInterruptedLoad(call, fault)) return LOST_LOAD_MS_MAX
     // The primary of an open load may have replied that the key is being loaded.
-    return openLoads.includes(call) || beganInLossOfQuorum(call, fault) ? LOAD_AFTER_PAUSE_MS_MAX : LOAD_MS_MAX
+    return openLoads.includes(call) || beganInQuorumCheck(call, fault) ? LOAD_AFTER_PAUSE_MS_MAX : LOAD_MS_MAX
   }
   const isLate = (call: Call): boolean => (call.endMs ?? t.now) - call.startMs > limitOf(call)
   expect(app.calls.filter(call => isLate(call) || (call.error && !mayFail?.(call, fault))).map(describeCall)).toEqual(
@@ -479,9 +479,12 @@ function sharesInterruptedLoad({ product, by, startMs }: Call, fault: Fault): bo
   return isShared && startMs <= fault.startMs + LOST_LOAD_MS_MAX
 }
 
-/** A member answers nothing while its quorum is unconfirmed. To the others on its side, that looks like a pause. */
-function beganInLossOfQuorum(call: Call, { withoutQuorum, startMs }: Fault): boolean {
-  return withoutQuorum.includes(call.by) && beganIn(call, { startMs, endMs: startMs + UNNOTICED_MS })
+/**
+ * A member answers nothing while its quorum is unconfirmed, which looks like a pause. That happens on the smaller side
+ * before it loses the quorum, and on the larger one when it has declared the others dead.
+ */
+function beganInQuorumCheck(call: Call, { withoutQuorum, startMs }: Fault): boolean {
+  return withoutQuorum.length > 0 && beganIn(call, { startMs, endMs: startMs + DEADLINE_MS })
 }
 
 function wasChangedInLastSecond({ kind, changes }: Damage, { startMs }: Period): boolean {
