@@ -13,6 +13,13 @@ withSeeds('no call fails while members depart', { from: 3, count: 6, isLong: tru
   expect((await runDepartures(seed)).violation, replayCommand(seed, 'departures')).toBeUndefined()
 })
 
+it('no call fails if a newcomer takes over just before the exit of a member is proved', {
+  tags: ['long']
+}, async () => {
+  const seed = 154_701_058
+  expect((await runDepartures(seed)).violation, replayCommand(seed, 'departures')).toBeUndefined()
+})
+
 it('random departures find a list of keys that gives up before a lost machine is found', {
   tags: ['long']
 }, async () => {
