@@ -14,8 +14,8 @@ const anyKey: fc.Arbitrary<Key> = fc.oneof(
   fc.array(anyPart, { minLength: 1, maxLength: 6 })
 )
 
-it('decodes an encoded key to the same key', () => {
-  fc.assert(
+it('decodes an encoded key to the same key', async () => {
+  await fc.assert(
     fc.property(anyKey, original => {
       const expected = typeof original === 'string' ? original : original.map(part => (Object.is(part, -0) ? 0 : part))
       expect(decodeKey(encodeKey(original, 'c'))).toStrictEqual(expected)
@@ -24,8 +24,8 @@ it('decodes an encoded key to the same key', () => {
   )
 })
 
-it('encodes two keys to the same string only if they are equal', () => {
-  fc.assert(
+it('encodes two keys to the same string only if they are equal', async () => {
+  await fc.assert(
     fc.property(anyKey, anyKey, (a, b) => (encodeKey(a, 'c') === encodeKey(b, 'c')) === isSameKey(a, b)),
     { numRuns: 2000 }
   )

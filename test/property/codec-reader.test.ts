@@ -39,8 +39,8 @@ const sized = fc.oneof(
   edge.map(length => Object.fromEntries(Array.from({ length }, (_, i) => [`/${i}`, i])))
 )
 
-it('reads every supported value as msgpackr does', { tags: ['long'] }, () => {
-  fc.assert(
+it('reads every supported value as msgpackr does', { tags: ['long'] }, async () => {
+  await fc.assert(
     fc.property(fc.oneof(value, row), original => {
       const bytes = encodeInArray(original)
       const expected = unpackByMsgpackr(bytes)
@@ -50,8 +50,8 @@ it('reads every supported value as msgpackr does', { tags: ['long'] }, () => {
   )
 })
 
-it('reads items of every size as msgpackr does', { tags: ['long'] }, () => {
-  fc.assert(
+it('reads items of every size as msgpackr does', { tags: ['long'] }, async () => {
+  await fc.assert(
     fc.property(sized, original => {
       const bytes = encodeInArray(original, 'behind')
       // A diff of such long values would take minutes.
@@ -61,8 +61,8 @@ it('reads items of every size as msgpackr does', { tags: ['long'] }, () => {
   )
 })
 
-it('reads a value that straddles the end of the window', { tags: ['long'] }, () => {
-  fc.assert(
+it('reads a value that straddles the end of the window', { tags: ['long'] }, async () => {
+  await fc.assert(
     fc.property(value, fc.nat(100), (original, bytesBeforeEnd) => {
       const bytes = encodeInArray(Buffer.alloc(WINDOW_BYTES - bytesBeforeEnd), original, 'behind')
       ok(isDeepStrictEqual(unpack(bytes, 1), unpackByMsgpackr(bytes)))
@@ -71,8 +71,8 @@ it('reads a value that straddles the end of the window', { tags: ['long'] }, () 
   )
 })
 
-it('refuses every value that is cut short', { tags: ['long'] }, () => {
-  fc.assert(
+it('refuses every value that is cut short', { tags: ['long'] }, async () => {
+  await fc.assert(
     fc.property(value, fc.constantFrom(0, WINDOW_BYTES), fc.nat(), (original, paddingBytes, cut) => {
       const bytes = encodeInArray(Buffer.alloc(paddingBytes), original)
       // The window now has the missing bytes, which must not be used.
@@ -83,8 +83,8 @@ it('refuses every value that is cut short', { tags: ['long'] }, () => {
   )
 })
 
-it('refuses a damaged value with a typed error, or reads it as msgpackr does', { tags: ['long'] }, () => {
-  fc.assert(
+it('refuses a damaged value with a typed error, or reads it as msgpackr does', { tags: ['long'] }, async () => {
+  await fc.assert(
     fc.property(fc.oneof(value, row), fc.nat(), fc.nat(255), (original, position, byte) => {
       const bytes = encodeInArray(original)
       bytes[1 + (position % (bytes.length - 1))] = byte
@@ -116,8 +116,8 @@ function comparable(plain: unknown): unknown {
   return new Map(Object.entries(plain).map(([name, part]) => [comparable(name), comparable(part)]))
 }
 
-it('finds the same shapes while it checks a plain value as in a walk of its own', () => {
-  fc.assert(
+it('finds the same shapes while it checks a plain value as in a walk of its own', async () => {
+  await fc.assert(
     fc.property(fc.oneof(fc.jsonValue(), row), original => {
       const shapes = new ShapeList()
       fc.pre(inspect(original, NO_CLASSES, shapes) === 'plain')

@@ -6,8 +6,8 @@ import { row, value } from './arbitrary-value.ts'
 
 const AT = { cache: 'c', key: 'sk', allowUndefined: true }
 
-it('decodes every supported value into memory of its own', () => {
-  fc.assert(
+it('decodes every supported value into memory of its own', async () => {
+  await fc.assert(
     fc.property(value, original => {
       const frame = defaultCodec.encode(original, AT)
       const decoded = defaultCodec.decode(frame, AT)
@@ -18,8 +18,8 @@ it('decodes every supported value into memory of its own', () => {
   )
 })
 
-it('decodes a row alike before and after its readers are compiled, with its keys in their order', () => {
-  fc.assert(
+it('decodes a row alike before and after its readers are compiled, with its keys in their order', async () => {
+  await fc.assert(
     fc.property(row, original => {
       const bytes = defaultCodec.encode(original, AT)
       for (let reads = 0; reads < 5; reads++) {

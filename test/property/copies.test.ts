@@ -231,10 +231,12 @@ class Play {
 }
 
 describe('a store with copies', () => {
-  it('keeps exact sums and positions, and evicts by its rules, whatever the order of steps', { tags: ['long'] }, () => {
+  it('keeps exact sums and positions, and evicts by its rules, whatever the order of steps', {
+    tags: ['long']
+  }, async () => {
     const full = { evictions: 0, partitions: 0 }
     const steps = fc.array(step, { minLength: 30, maxLength: 70 })
-    fc.assert(
+    await fc.assert(
       fc.property(steps, fc.integer({ min: 300, max: 1_800 }), (steps, bytesMax) => {
         const play = new Play(bytesMax)
         for (const step of steps) play.step(step)

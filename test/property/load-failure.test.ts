@@ -36,8 +36,8 @@ function isPlainError(error: unknown): boolean {
 
 it('encodes anything that a loader throws, within the size limit and always in the same way', {
   tags: ['long']
-}, () => {
-  fc.assert(
+}, async () => {
+  await fc.assert(
     fc.property(thrown, thrownValue => {
       const text = encodeFailure(thrownValue)
       const error = decodeFailure(text)

@@ -29,8 +29,8 @@ function message(kind: MuxKind, stream: number, body: Uint8Array): Buffer {
 const kinds = fc.constantFrom<MuxKind>('open', 'data', 'credit', 'fin', 'reset')
 const messages = fc.array(fc.tuple(kinds, fc.nat(2 ** 32 - 1), fc.uint8Array({ maxLength: 50 })), { maxLength: 20 })
 
-test('the reader delivers whole messages, wherever their bytes are divided', () => {
-  fc.assert(
+test('the reader delivers whole messages, wherever their bytes are divided', async () => {
+  await fc.assert(
     fc.property(messages, fc.array(fc.integer({ min: 1, max: 40 }), { minLength: 1 }), (sent, cuts) => {
       const wire = Buffer.concat(sent.map(([kind, stream, body]) => message(kind, stream, body)))
       const fromWhole: Received[] = []
@@ -50,8 +50,8 @@ test('the reader delivers whole messages, wherever their bytes are divided', () 
   )
 })
 
-test('the reader accepts or refuses any bytes, and delivers no more than it has received', () => {
-  fc.assert(
+test('the reader accepts or refuses any bytes, and delivers no more than it has received', async () => {
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 500 }), bytes => {
       let handedOn = 0
       const reader = new MuxReader({ onHead: () => true, onBytes: (_stream, part) => (handedOn += part.byteLength) })

@@ -8,8 +8,8 @@ const FULL_BYTES = 32 * 1024 - HEADROOM_BYTES
 const BYTES = new Uint8Array(100_000).map((_, i) => i % 251)
 const length = fc.oneof(fc.nat(40), fc.nat(BYTES.length), fc.constantFrom(FULL_BYTES, 2 * FULL_BYTES))
 
-test('a piece queue returns copies of all bytes in order, behind headroom that may be overwritten', () => {
-  fc.assert(
+test('a piece queue returns copies of all bytes in order, behind headroom that may be overwritten', async () => {
+  await fc.assert(
     fc.property(fc.array(fc.tuple(length, fc.nat(3))), fc.nat(HEADROOM_BYTES), (steps, headroomBytes) => {
       const queue = new PieceQueue(HEADROOM_BYTES)
       const output: Uint8Array[] = []

@@ -26,8 +26,8 @@ function moves(before: PartitionTable, after: PartitionTable): object[] {
 
 const copiesKept = fc.integer({ min: 1, max: 4 })
 
-it('gives a new member exactly the partitions for which it has the highest score', { tags: ['long'] }, () => {
-  fc.assert(
+it('gives a new member exactly the partitions for which it has the highest score', { tags: ['long'] }, async () => {
+  await fc.assert(
     fc.property(someMembers(1), anySalt, copiesKept, (members, salt, copies) => {
       const [joiner, ...others] = members as [Placed, ...Placed[]]
       fc.pre(hasSameSites(members, others))
@@ -46,8 +46,8 @@ it('gives a new member exactly the partitions for which it has the highest score
 
 it('gives each partition of a leaving member to the highest score of the others, and moves nothing else', {
   tags: ['long']
-}, () => {
-  fc.assert(
+}, async () => {
+  await fc.assert(
     fc.property(someMembers(1), anySalt, copiesKept, (members, salt, copies) => {
       const [leaver, ...others] = members as [Placed, ...Placed[]]
       fc.pre(hasSameSites(members, others))
@@ -65,8 +65,8 @@ it('gives each partition of a leaving member to the highest score of the others,
   )
 })
 
-it('plans a move for each partition whose primary differs between two tables', { tags: ['long'] }, () => {
-  fc.assert(
+it('plans a move for each partition whose primary differs between two tables', { tags: ['long'] }, async () => {
+  await fc.assert(
     fc.property(someMembers(0), someMembers(0), anySalt, (membersBefore, membersAfter, salt) => {
       const before = buildTable(membersBefore, salt, 1)
       const after = buildTable(membersAfter, salt, 1)
@@ -79,10 +79,10 @@ it('plans a move for each partition whose primary differs between two tables', {
   )
 })
 
-it('makes the same table from the one before as from nothing', { tags: ['long'] }, () => {
+it('makes the same table from the one before as from nothing', { tags: ['long'] }, async () => {
   const change = fc.record({ by: member, departed: fc.nat(47), isJoin: fc.boolean() })
   const changes = fc.array(change, { minLength: 4, maxLength: 8 })
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.oneof(manyMembers, someMembers(12)),
       changes,
@@ -103,8 +103,8 @@ it('makes the same table from the one before as from nothing', { tags: ['long'] 
   )
 })
 
-it('makes the first backup primary, unless a remaining member at the site of the primary outscores it', () => {
-  fc.assert(
+it('makes the first backup primary, unless a remaining member at the site of the primary outscores it', async () => {
+  await fc.assert(
     fc.property(someMembers(2), endless(fc.boolean()), anySalt, (members, coins, salt) => {
       const remaining = members.slice(1).filter(() => coins.next().value)
       const byScore = scoreboard(members, salt)
@@ -124,8 +124,8 @@ it('makes the first backup primary, unless a remaining member at the site of the
 
 it('makes the first backup primary if the whole site of the primary departs, or no two members share a site', {
   tags: ['long']
-}, () => {
-  fc.assert(
+}, async () => {
+  await fc.assert(
     fc.property(someMembers(2), endless(fc.boolean()), anySalt, (members, coins, salt) => {
       const siteOf = sitesOf(members)
       const site = siteOf(members[0] as Placed)

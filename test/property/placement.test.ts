@@ -9,8 +9,8 @@ const RUNS = { numRuns: 12 }
 
 it('gives each rank to the highest score at a site without a copy, or else to the highest score', {
   tags: ['long']
-}, () => {
-  fc.assert(
+}, async () => {
+  await fc.assert(
     fc.property(
       fc.oneof({ weight: 2, arbitrary: someMembers(0) }, manyMembers),
       anySalt,
@@ -26,8 +26,8 @@ it('gives each rank to the highest score at a site without a copy, or else to th
   )
 })
 
-it('makes the same table, whatever the order of the members', () => {
-  fc.assert(
+it('makes the same table, whatever the order of the members', async () => {
+  await fc.assert(
     fc.property(someMembers(0), anySalt, endless(fc.nat()), (members, salt, dice) => {
       const shuffled = members.map(member => ({ member: { ...member }, at: dice.next().value as number }))
       const reordered = shuffled.sort((a, b) => a.at - b.at).map(({ member }) => member)
@@ -40,8 +40,8 @@ it('makes the same table, whatever the order of the members', () => {
   )
 })
 
-it('makes the same first ranks, whatever the number of copies', () => {
-  fc.assert(
+it('makes the same first ranks, whatever the number of copies', async () => {
+  await fc.assert(
     fc.property(someMembers(1), anySalt, (members, salt) => {
       const shortTable = buildTable(members, salt, 2)
       const longTable = buildTable(members, salt, 4)

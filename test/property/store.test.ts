@@ -201,16 +201,16 @@ function put(entry: StoredRecord, store: Store, model: Model, bytesMax: number):
   bytes.fill(99)
   if (fits) model.set(entry)
   else model.dropWhere(({ namespace, key }) => namespace === entry.namespace && key === entry.key)
-  // The new record is stored, whatever was evicted for it.
-  if (fits) expect(store.record(entry.namespace, entry.key)).toEqual(entry)
+  // The new record is stored, whatever was evicted for it. If it has expired already, the sweep of this put may remove it.
+  if (fits && entry.expiresAtMs > model.nowMs) expect(store.record(entry.namespace, entry.key)).toEqual(entry)
 }
 
 describe('a store', () => {
   it.each([0, 215_000_000_000, 2 ** 42])(
     'has the records of the model except for evicted ones, from time %d on',
     { tags: ['long'] },
-    startMs => {
-      fc.assert(
+    async startMs => {
+      await fc.assert(
         fc.property(
           fc.array(step, LENGTH),
           fc.oneof(fc.integer({ min: 1, max: 3_000 }), fc.integer({ min: 1, max: 100_000 })),
@@ -221,8 +221,8 @@ describe('a store', () => {
     }
   )
 
-  it('evicts nothing while it has free memory', { tags: ['long'] }, () => {
-    fc.assert(
+  it('evicts nothing while it has free memory', { tags: ['long'] }, async () => {
+    await fc.assert(
       fc.property(fc.array(step, LENGTH), steps => {
         const { stats } = play(
           steps.filter(({ type }) => type !== 'limit'),
@@ -235,8 +235,8 @@ describe('a store', () => {
     )
   })
 
-  it('returns bytes that no later call changes', { tags: ['long'] }, () => {
-    fc.assert(
+  it('returns bytes that no later call changes', { tags: ['long'] }, async () => {
+    await fc.assert(
       fc.property(fc.array(step, LENGTH), steps => {
         const store = new Store({ bytesMax: 30_000, stats: new Stats(), random: seededRandom(1) })
         const model = new Model(0)

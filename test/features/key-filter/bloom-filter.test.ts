@@ -44,8 +44,8 @@ const anyStep = fc.oneof(
 )
 
 describe('a Bloom filter', () => {
-  it('never denies an added key, through fills and splits', () => {
-    fc.assert(
+  it('never denies an added key, through fills and splits', async () => {
+    await fc.assert(
       fc.property(fc.array(anyStep, { maxLength: 60 }), steps => {
         const sides: [PartitionFilter, PartitionFilter] = [UNFILLED, UNFILLED]
         const rows = new Set<string>()

@@ -23,10 +23,10 @@ const read = (text: string): string[][] => {
 }
 
 describe('the reader of requests', () => {
-  it('reads the same requests, however the stream is divided', { tags: ['long'] }, () => {
+  it('reads the same requests, however the stream is divided', { tags: ['long'] }, async () => {
     const argument = fc.oneof(fc.uint8Array({ maxLength: 40 }), fc.constant(Buffer.alloc(70_000, '\r\n')))
     const request = fc.array(argument, { minLength: 1, maxLength: 6 })
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(request, { maxLength: 5 }), fc.array(fc.nat(400), { minLength: 1 }), (requests, cuts) => {
         const stream = Buffer.concat(requests.map(wireOf))
         const reader = new RequestReader(LIMITS)

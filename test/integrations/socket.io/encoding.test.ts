@@ -2,8 +2,8 @@ import * as fc from 'fast-check'
 import { expect, it } from 'vitest'
 import { byteLengthOf, decode, encode } from '../../../lib/integrations/socket.io/encoding.ts'
 
-it('keeps any JSON beside binary data', () => {
-  fc.assert(
+it('keeps any JSON beside binary data', async () => {
+  await fc.assert(
     fc.property(fc.json(), fc.uint8Array(), (json, bytes) => {
       const message = [JSON.parse(json), Buffer.from(bytes)]
       expect(decode(encode(message))).toEqual(message)

@@ -18,8 +18,8 @@ const step: fc.Arbitrary<Step> = fc.oneof(
 )
 
 describe('what a ByteWriter writes', () => {
-  it('a ByteReader reads back, whatever the order and however small the first buffer', () => {
-    fc.assert(
+  it('a ByteReader reads back, whatever the order and however small the first buffer', async () => {
+    await fc.assert(
       fc.property(fc.array(step), fc.integer({ min: 0, max: 40 }), (steps, capacity) => {
         const to = new ByteWriter(new Uint8Array(capacity))
         for (const { put } of steps) put(to)

@@ -13,8 +13,8 @@ const step = fc.oneof(
 )
 
 describe.each([SequenceMap, BlockMap])('a map of rising numbers: %o', Kind => {
-  it('does the same as a Map whose entries are in the order of their numbers', { tags: ['long'] }, () => {
-    fc.assert(
+  it('does the same as a Map whose entries are in the order of their numbers', { tags: ['long'] }, async () => {
+    await fc.assert(
       fc.property(fc.array(step, { maxLength: 60, size: 'max' }), steps => {
         const map = new Kind<string>()
         const model = new Map<number, string>()

@@ -51,12 +51,12 @@ describe('the lifetime of a value', () => {
     expect(anew).toMatchObject({ expiresAtMs: 15_700, lifetime })
   })
 
-  it('is the same after it was stored in front of a value', () => {
+  it('is the same after it was stored in front of a value', async () => {
     const time = fc.double({ noNaN: true })
     const bytes = fc.uint8Array({ maxLength: 300 })
     const fresh = { freshUntilMs: time, revalidateUntilMs: time, aheadFromMs: time }
     const lifetime = fc.record({ ...fresh, supersedesUntilMs: time, tags: bytes }, { noNullPrototype: true })
-    fc.assert(
+    await fc.assert(
       fc.property(lifetime, bytes, (one, value) => {
         expect(splitLifetime(joinLifetime(one, value))).toEqual({ lifetime: one, value })
       })

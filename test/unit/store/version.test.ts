@@ -9,9 +9,9 @@ function clocks() {
 }
 
 describe('versions', () => {
-  it('have strings that sort in the same order', () => {
+  it('have strings that sort in the same order', async () => {
     const version = fc.record({ stamp: fc.nat({ max: Number.MAX_SAFE_INTEGER }) })
-    fc.assert(
+    await fc.assert(
       fc.property(version, version, (a, b) => {
         expect(versionText(a) > versionText(b)).toBe(a.stamp > b.stamp)
       }),

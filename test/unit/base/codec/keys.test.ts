@@ -127,10 +127,10 @@ describe('a prefix', () => {
     expect(matches(['a', 'b'], keys)).toEqual([['a', 'b']])
   })
 
-  it('holds for any keys: exactly those that begin with the same parts', { tags: ['long'] }, () => {
+  it('holds for any keys: exactly those that begin with the same parts', { tags: ['long'] }, async () => {
     const part = fc.oneof(fc.string({ unit: 'binary', maxLength: 3 }), fc.integer({ min: -20, max: 200 }), fc.boolean())
     const parts = fc.array(part, { minLength: 1, maxLength: 3 })
-    fc.assert(
+    await fc.assert(
       fc.property(parts, parts, (prefix, key) => {
         const begins = prefix.every((one, i) => Object.is(one, key[i]))
         expect(matches(prefix, [key])).toHaveLength(begins ? 1 : 0)

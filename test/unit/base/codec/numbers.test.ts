@@ -12,18 +12,18 @@ import {
 const whole = fc.bigInt({ min: 0n, max: 10n ** BigInt(ROW_DIGITS_MAX) - 1n })
 const textOf = (given: unknown): string => rowVersionText(given) as string
 
-it('orders whole numbers by their value, in any notation', () => {
-  fc.assert(
+it('orders whole numbers by their value, in any notation', async () => {
+  await fc.assert(
     fc.property(whole, whole, (a, b) => {
       expect(isHigherRow(textOf(a), textOf(String(b)))).toBe(a > b)
     })
   )
 })
 
-it('orders places in a log as PostgreSQL does', () => {
+it('orders places in a log as PostgreSQL does', async () => {
   const place = fc.bigInt({ min: 0n, max: 2n ** 64n - 1n })
   const lsn = (at: bigint): string => `${(at >> 32n).toString(16)}/${(at & 0xffffffffn).toString(16).toUpperCase()}`
-  fc.assert(fc.property(place, at => textOf(lsn(at)) === String(at)))
+  await fc.assert(fc.property(place, at => textOf(lsn(at)) === String(at)))
 })
 
 it('takes no string that is longer than a message allows', () => {

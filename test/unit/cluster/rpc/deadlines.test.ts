@@ -98,13 +98,13 @@ describe('deadlines', () => {
     expect(clock.armed).toBe(0)
   })
 
-  it('fire like one timer for each wait, whatever is set and cleared', () => {
+  it('fire like one timer for each wait, whatever is set and cleared', async () => {
     const act = fc.record({
       wait: fc.nat({ max: 7 }),
       ms: fc.constantFrom(0, 1, 10, 10, 25, 100),
       what: fc.constantFrom('set', 'set', 'clear', 'pass')
     })
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(act, { maxLength: 60, size: 'max' }), acts => {
         const { clock, due, deadlines } = setup()
         const model = new ManualClock()
