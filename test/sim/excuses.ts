@@ -66,6 +66,7 @@ export const EXCUSES = {
     section: 'No running process declares a version',
     faults: 'When the key was changed, no process had that version, and only a member that was cut off had its value.'
   },
+  // Used in up to 6 % of the histories of `--deploys`, because half of them have a spare machine for such restarts.
   'undeclared version restored in part': {
     section: 'No running process declares a version',
     faults:

@@ -2,9 +2,9 @@
  * Notes in the random histories of regions: copies that are written once and never deleted, so each region must have all
  * of them after the faults.
  *
- * The known limitation needs three regions (regions.md R3). One that has forgotten deletes tells the others which copies
- * it has, and they drop the rest. That includes a new copy of the third region, if it has not got that yet. The
- * writer itself drops its copy if that list crosses the copy, and a retransmission delays it until after the receipt.
+ * A region that has forgotten deletes sends the others a list of its copies, and they drop the rest (regions.md R3). That
+ * has two known limitations. With three regions, they drop each other's new copies that had not reached it yet. And a
+ * writer drops its own new copy if a retransmission delays the list until after that copy was confirmed.
  */
 import type { Cache } from '../../lib/api/cache.ts'
 import type { Cluster } from '../../lib/testing.ts'

@@ -38,7 +38,7 @@ const TOKENS_MAX = 65_536
 /** Maximum lifetime of a token. */
 const LIFE_MS_MAX = 60 * 60_000
 /** Maximum number of notices kept for unresponsive issuers. Beyond it the oldest is dropped, and its token expires. */
-const UNSENT_MAX = 1_024
+const RESENDS_MAX = 1_024
 /** How long a refused `set` or `delete` reserves its key. It retries within half of this time (`origin-writes.ts`). */
 const RESERVED_MS = 200
 const RESERVED_MAX = 1_024
@@ -62,7 +62,7 @@ export class FencingTokens {
   readonly #deps: FencingTokensDeps
   readonly #byKey = new HighChurnMap<string, KeyTokens>()
   /** Notices for unresponsive issuers. One that has hung gets its keys back, and its open tokens would block them. */
-  readonly #unsent: (readonly [PeerId, MessageOf<'tokenOver'>])[] = []
+  readonly #toResend: (readonly [PeerId, MessageOf<'tokenOver'>])[] = []
   /** Until then, comparisons wait for a refused `set` or `delete` of the key. */
   readonly #reservedUntilMs = new LRUCache<string, number>({ maxSize: RESERVED_MAX, sizeCalculation: () => 1 })
   #size = 0
@@ -71,7 +71,7 @@ export class FencingTokens {
     this.#deps = deps
     deps.links.listen(['tokenOver'], (_, notice) => this.end(deps.self, notice))
     deps.links.up.on(() => {
-      for (const [issuer, notice] of this.#unsent.splice(0)) this.#send(issuer, notice)
+      for (const [issuer, notice] of this.#toResend.splice(0)) this.#send(issuer, notice)
     })
   }
 
@@ -151,8 +151,8 @@ export class FencingTokens {
     if (links.has(issuer)) outbox.post(issuer, 0, notice)
     // The link to a member that hangs may close before that member has read the notice.
     if (topology.isResponsive(issuer)) return
-    this.#unsent.push([issuer, notice])
-    if (this.#unsent.length > UNSENT_MAX) this.#unsent.shift()
+    this.#toResend.push([issuer, notice])
+    if (this.#toResend.length > RESENDS_MAX) this.#toResend.shift()
   }
 
   /** The key was changed without a token. The values of open tokens may be older than that, so they are not cached. */

@@ -3,6 +3,7 @@ import { describe, expect, it } from 'vitest'
 import type { Mesh } from '../../../lib/api/mesh.ts'
 import { expressStore } from '../../../lib/integrations/rate-limit.ts'
 import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
+import { runUntil } from '../../support/moves.ts'
 import { errorOf, formed, keyOf, mesh, times } from '../../support/scenario.ts'
 
 const KEYS = times(30, i => `key-${i}`)
@@ -86,7 +87,7 @@ describe.each([
   it('loads keep their limit, and their batches', async () => {
     const { t, db, rows, batched } = await cutOff(quorum)
     // While other members are still in its view, it takes only its share of the limit.
-    while (mesh(t, 0).members.length > 1) await t.world.step()
+    await runUntil(t, () => mesh(t, 0).members.length === 1)
     await t.until(Promise.all([...KEYS.map(key => rows.get(key)), batched.getMany(KEYS)]))
     expect([db.mostRunning, db.batches]).toEqual([CONCURRENCY, [KEYS]])
   })

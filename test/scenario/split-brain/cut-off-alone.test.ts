@@ -2,10 +2,12 @@
  * A member that is cut off alone does not know the values of the others. It goes on, but refuses updates of keys that
  * only others may have (requests.md Q8). Otherwise its new value would win after the split, as the later one.
  */
+
 import { expect, it } from 'vitest'
 import type { Mesh } from '../../../lib/api/mesh.ts'
 import { type Cluster, cluster } from '../../../lib/testing.ts'
 import { rankedMembers } from '../../support/copied.ts'
+import { runUntil } from '../../support/moves.ts'
 import { errorOf, mesh, orOurError, times, withProducts } from '../../support/scenario.ts'
 
 const KEYS = times(40, i => `key-${i}`)
@@ -249,7 +251,7 @@ it('no update is refused after a deploy that kills each process as soon as its s
     await t.until(new Promise(resolve => mesh(t, next).on('ready', resolve)))
     t.crash(old)
     // A newcomer that still finds a crashed process in the view has never had a link to it, and cannot prove its exit.
-    while (mesh(t, 0).members.some(({ id }) => id === mesh(t, old).id)) await t.world.step()
+    await runUntil(t, () => mesh(t, 0).members.every(({ id }) => id !== mesh(t, old).id))
   }
   await t.run('1s')
   const keys = times(200, i => `new-${i}`)
