@@ -1,9 +1,9 @@
 /** Warns the operator while this process has no quorum, and if only the other members have a witness. */
 import type { Cancel } from '../base/ports/runtime.ts'
 import type { Membership } from '../cluster/membership/membership.ts'
-import type { WitnessChannel } from '../cluster/membership/witness-client.ts'
 import type { Context } from '../cluster/topology/context.ts'
 import type { Topology } from '../cluster/topology/topology.ts'
+import type { WitnessChannel } from '../cluster/witness/witness-client.ts'
 import { listOf } from './name-list.ts'
 
 /** A process may start without a quorum, until others have started or old rows have expired. */
@@ -44,7 +44,9 @@ function warnWhileLacking({ clock, log, membership, topology }: Deps): void {
   membership.quorumChanged.on(() => {
     cancel()
     if (!topology.hasQuorum()) cancel = clock.after(SETTLE_MS, warn)
-    else if (hasWarned) log.info({}, 'this process has its quorum again')
+    // At the level of the warning, which would otherwise remain the last line of the log.
+    else if (hasWarned)
+      log.warn({ code: 'CACHEMESH_QUORUM_BACK' }, 'this process has its quorum again, and uses the cache.')
     hasWarned = false
   })
 }

@@ -1,5 +1,5 @@
 /**
- * Warns the operator if at least half of the members disappear at once without a goodbye, and reports the outcome when
+ * Warns the operator if at least half of the members disappear at once without a handover, and reports the outcome when
  * they return.
  *
  * During a split, both sides accept writes. When it heals, a key that was written on both sides loses one of the
@@ -66,7 +66,8 @@ export class SplitWarning {
 
   viewChanged(changes: ViewChanges): void {
     const departed = withKeys(changes.departed)
-    const lost = withKeys(changes.lost)
+    // A process that exits with a witness says goodbye, but takes its values with it too.
+    const lost = departed.filter(record => !changes.handedOver.includes(record))
     if (lost.length > 0) this.#loss ??= this.#beginLoss(departed.length)
     if (this.#loss !== undefined) this.#loss.members -= departed.length - lost.length
     for (const record of lost) this.#loss?.lost.set(record.id, record)
@@ -118,7 +119,7 @@ export class SplitWarning {
     throttledLog.warn(
       { err: 'members lost', type: 'split', code: 'CACHEMESH_MEMBERS_LOST' },
       haveEnded
-        ? `${share} have exited without goodbye: ${names}. Values that only they had are lost. Find out why they exited. A process that calls leave() first hands its values over.`
+        ? `${share} have exited without a handover: ${names}. Values that only they had are lost. Find out why they exited. A process that calls leave() first hands its values over.`
         : `this process cannot reach ${share} any more: ${names}. Check them, the network and its MTU. If they have crashed, values that only they had are lost. ${this.#costOfSplit()}`
     )
   }

@@ -65,6 +65,7 @@ const loads = new Map<number, (answer: OriginAnswer) => void>()
 let loadsBegun = 0
 let mesh: Mesh | undefined
 const warnings: string[] = []
+const departures: string[] = []
 let backups: 0 | 1 = 1
 let lateAppend: Promise<void> | undefined
 /** More than a write at its own primary takes. */
@@ -144,6 +145,7 @@ const commands = {
     if (addresses !== undefined) discovery.push(seeds(addresses))
     mesh = await createMesh(discovery.length === 0 ? options : { ...options, discovery })
     mesh.on('warning', ({ message }) => warnings.push(message))
+    mesh.on('leave', ({ weight, status }) => weight > 0 && departures.push(status))
     products()
     plain()
     return mesh.id
@@ -157,6 +159,14 @@ const commands = {
   },
   async members(): Promise<readonly Member[]> {
     return currentMesh().members
+  },
+  /** The status with which each member with keys has departed: 'left' or 'dead'. */
+  async departures(): Promise<readonly string[]> {
+    return departures
+  },
+  /** Answers first, and exits in a later turn, in which no socket is busy with an earlier message. */
+  async exit(): Promise<void> {
+    setTimeout(() => process.exit())
   },
   async warnings(): Promise<readonly string[]> {
     return warnings

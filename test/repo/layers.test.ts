@@ -23,7 +23,7 @@ const LEVELS = [
   'api',
   ...['client', 'primary', 'loading', 'origin-limit', 'near-cache'].map(name => `cache/${name}`),
   'replication',
-  ...['topology', 'membership', 'workload', 'discovery', 'rpc', 'placement'].map(name => `cluster/${name}`),
+  ...['topology', 'membership', 'witness', 'workload', 'discovery', 'rpc', 'placement'].map(name => `cluster/${name}`),
   'store',
   'adapters',
   ...['codec', 'observe', 'ports'].map(name => `base/${name}`),

@@ -18,6 +18,8 @@ import type { Knobs } from './knobs.ts'
 import { PAGE_MS, ROUND_TRIP_MS, type Trouble } from './trouble.ts'
 
 const CARTS = 4
+/** With five members, a tenth of the keys have the same two replicas. */
+const MORE_CARTS = Array.from({ length: 30 }, (_, i) => `more-${i}`)
 /** The TTL of a session that is not prolonged. */
 const SESSION_MS = 6_000
 const PROLONG_AFTER_MS_MAX = 4_000
@@ -62,6 +64,7 @@ export class Shop {
   readonly #offers: [Offers, string][] = []
   readonly #trouble: Trouble
   #lastNumber = 0
+  #hasMoreCarts = false
 
   constructor(knobs: Knobs, cluster: Cluster, random: Random, calls: Calls, trouble: Trouble) {
     this.#knobs = knobs
@@ -106,12 +109,20 @@ export class Shop {
     this.#renew('offers', key)
   }
 
+  /** Adds an item to each of many carts, which are used only around the splits of the knob `splitsInMoves`. */
+  addToMoreCarts(member: number): void {
+    if (!this.#knobs.shop || !this.#isServing(member)) return
+    this.#hasMoreCarts = true
+    for (const key of MORE_CARTS) this.#addTo('carts', member, key)
+  }
+
   /** Reads all data of the shop, each key at one of the live members. */
   finalValues(live: readonly number[]): Promise<ShopValue[]> {
     if (!this.#knobs.shop) return Promise.resolve([])
     const carts = Array.from({ length: CARTS }, (_, i) => `${i}`)
     const keys: [ShopCache, string][] = [
       ...carts.flatMap(key => [['carts', key] as [ShopCache, string], ['wishes', key] as [ShopCache, string]]),
+      ...(this.#hasMoreCarts ? MORE_CARTS : []).map(key => ['carts', key] as [ShopCache, string]),
       ...[...this.#prolongedSessions].map(key => ['sessions', key] as [ShopCache, string]),
       ['visits', 'all'],
       ...this.#offers
@@ -143,8 +154,7 @@ export class Shop {
     })
   }
 
-  #addTo(cache: 'carts' | 'wishes', member: number): void {
-    const key = `${this.#random.integer(CARTS)}`
+  #addTo(cache: 'carts' | 'wishes', member: number, key = `${this.#random.integer(CARTS)}`): void {
     const wrote = ++this.#lastNumber
     this.#calls.run({ kind: 'update', cache, key, member, wrote, ...this.#backupFields }, async () => {
       await this.#cacheOf<number[]>(cache, member).update(key, now => [...(now ?? []), wrote])

@@ -9,11 +9,12 @@ import { Primary } from '../../lib/cache/primary/primary.ts'
 import { MemberTable } from '../../lib/cluster/membership/member-table.ts'
 import { Membership } from '../../lib/cluster/membership/membership.ts'
 import { VoterMajority } from '../../lib/cluster/membership/voter-majority.ts'
-import { RowWatcher } from '../../lib/cluster/membership/witness-rows.ts'
 import { PARTITIONS } from '../../lib/cluster/placement/hash.ts'
 import { RpcClient } from '../../lib/cluster/rpc/client.ts'
 import type { MemberFields } from '../../lib/cluster/rpc/messages.ts'
+import { RecentLosses } from '../../lib/cluster/topology/recent-losses.ts'
 import { Topology } from '../../lib/cluster/topology/topology.ts'
+import { RowWatcher } from '../../lib/cluster/witness/row-watcher.ts'
 import { MovedWrites } from '../../lib/features/origin-writes/moved-writes.ts'
 import { WriteBehind } from '../../lib/features/origin-writes/write-behind.ts'
 import { DedupTable } from '../../lib/replication/dedup-table.ts'
@@ -78,6 +79,11 @@ describe('the simulator', () => {
     expect((await runSeed(seed, { knobs })).violation).toBeUndefined()
   })
 
+  it('trusts the backups that were made between three crashes', { tags: ['long'] }, async () => {
+    const knobs = { witness: true, split: true, splitsInMoves: true, shop: true }
+    expect((await runSeed(159_290, { knobs })).violation).toBeUndefined()
+  })
+
   it('replays a seed event by event', { tags: ['long'] }, async () => {
     const first = await runSeed(1)
     const second = await runSeed(1)
@@ -113,6 +119,12 @@ describe('the checkers find', { tags: ['long'] }, () => {
   it('a member that takes the rows of the others for expired while they run', async () => {
     plant(RowWatcher.prototype, 'renewedAtMs', () => undefined)
     await expectFound(/^one side serves/, { witness: true, split: true, longSplits: true, sets: true })
+  })
+
+  it('a serving side that builds on the leftover of a member that was leaving', async () => {
+    plant(RecentLosses.prototype, 'isLeftover', () => false)
+    const moves = { rolling: true, splitsInMoves: true }
+    await expectFound(/^nothing unseen is replaced/, { ...moves, witness: true, members: 5, shop: true })
   })
 
   it('a mesh that loses its quorum with the witness', async () => {

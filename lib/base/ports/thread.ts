@@ -7,4 +7,6 @@ export interface Thread<A extends Answers> {
   /** Resolves with the reason when the thread has exited. */
   readonly ended: Promise<Error>
   stop(): Promise<unknown>
+  /** Makes the thread exit, and blocks briefly until its listeners for 'exit' have run. */
+  exitSync(): void
 }

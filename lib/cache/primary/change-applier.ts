@@ -34,6 +34,7 @@ import { ASIDE, entryBytes, type StoredRecord, tombstoneFor } from '../../store/
 import { sendsValues } from '../../store/region-mode.ts'
 import type { Store } from '../../store/store.ts'
 import type { LoadCoordinator } from '../loading/load-coordinator.ts'
+import { knownValue } from '../loading/load-result-handler.ts'
 import { RowVersions } from './row-versions.ts'
 
 /**
@@ -269,7 +270,7 @@ export class ChangeApplier {
 
   /** The stored value of a key. A negative entry, which caches a missing row, counts as no value. */
   valueAt({ namespace, key }: Target): StoredRecord | undefined {
-    const found = this.#deps.store.value(namespace, key, this.#deps.meshClock.now())
+    const found = knownValue(this.#deps, namespace, key)
     return found?.negative === true ? undefined : found
   }
 

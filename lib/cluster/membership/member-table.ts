@@ -7,8 +7,8 @@
 import type { Stats } from '../../base/observe/stats.ts'
 import type { Random } from '../../base/ports/runtime.ts'
 import { type Address, DIAL_STEP_MS_MAX, type PeerId } from '../../base/ports/transport.ts'
-import type { WitnessRow } from '../../base/ports/witness.ts'
 import type { MemberFields, MembershipMessage } from '../rpc/messages.ts'
+import type { WitnessExchange } from '../witness/witness-client.ts'
 import { PeerState } from './peer-state.ts'
 import { isPresent, type MemberRecord, NOBODY, recordHashOf, supersedes, type View } from './view.ts'
 
@@ -65,12 +65,6 @@ export type Effect =
   /** The quorum is confirmed, and may not have been a moment ago. Waiting calls may continue. */
   | { type: 'quorumConfirmed' }
   | { type: 'witnessExchange'; exchange: WitnessExchange }
-
-/** What a member changes at its witness, before it reads all rows. */
-export interface WitnessExchange {
-  readonly writes: readonly WitnessRow[]
-  readonly removals: readonly string[]
-}
 
 export class MemberTable {
   readonly peerStates = new Map<PeerId, PeerState>()

@@ -8,15 +8,17 @@
  * No member denies a key for `GRACE_MS` after it has lost a member (loads.md F10). After that, the majority continues
  * without the lost ones. The minority denies nothing and confirms no `add` until the others are back.
  *
- * If both halves are equal, the one with the lowest id is the majority. Otherwise every crash in a mesh of two would
- * switch the filter off, rather than half of them. A process that has certainly exited counts for neither side, and
- * nobody waits for it, so that a crash loop does not switch the filter off.
+ * With a witness, the majority is the side that serves. Otherwise this class counts the members. Of two equal
+ * halves, the one with the lowest id wins, or every crash in a mesh of two would switch the filter off. A process that
+ * has ended counts for neither side, and nobody waits for it, so that a crash loop does not switch the filter off.
+ *
+ * `RecentLosses` cannot replace this list. Without a witness it forgets a loss after a minute, on both sides of a split.
  *
  * A newcomer may bring a whole mesh with it, whose members know ids that are unknown here. For `JOIN_MS` no member
  * denies a key, while both sides exchange their records.
  *
- * Limits: this fails if a member needs more than `GRACE_MS` to notice a split, or if members change sides before all
- * are back. Each side may then count as the majority.
+ * Limits without a witness: each side may count as the majority if a member needs more than `GRACE_MS` to notice
+ * a split, if members change sides before all are back, or if the minority replaces all its processes twice.
  */
 
 import type { PeerId } from '../../base/ports/transport.ts'
@@ -29,24 +31,37 @@ const JOIN_MS = 1_000
 
 type Listed = Pick<MemberRecord, 'id' | 'status'>
 
+export interface FilterQuorumDeps {
+  readonly hasEnded: (id: PeerId) => boolean
+  /** The time of the last frame of a silent member. Infinity for one that answers. */
+  readonly lastReceivedAtMs: (id: PeerId) => number
+  /** Undefined without a witness. */
+  readonly isMajorityByWitness: () => boolean | undefined
+}
+
+interface Loss {
+  readonly atMs: number
+  /** This member knows of it only from another one. */
+  readonly isReported: boolean
+}
+
 export class FilterQuorum {
-  readonly #hasEnded: (id: PeerId) => boolean
-  readonly #lastReceivedAtMs: (id: PeerId) => number
+  readonly #deps: FilterQuorumDeps
   #present: ReadonlySet<PeerId> = new Set()
-  /** When each member was lost. */
-  readonly #lost = new Map<PeerId, number>()
+  readonly #lost = new Map<PeerId, Loss>()
   #joinedAtMs = Number.NEGATIVE_INFINITY
 
-  /** `lastReceivedAtMs`: the time of the last frame of a silent member. Infinity for one that answers. */
-  constructor(hasEnded: (id: PeerId) => boolean, lastReceivedAtMs: (id: PeerId) => number) {
-    this.#hasEnded = hasEnded
-    this.#lastReceivedAtMs = lastReceivedAtMs
+  constructor(deps: FilterQuorumDeps) {
+    this.#deps = deps
   }
 
-  /** The members that were lost, and may still be running behind a split. */
-  lost(nowMs: number): readonly PeerId[] {
+  /**
+   * The members that this one has lost itself, and that may still be running behind a split. Reported losses are not
+   * passed on, because they would outlive every deploy.
+   */
+  lossesToReport(nowMs: number): readonly PeerId[] {
     this.#forget(nowMs)
-    return [...this.#lost.keys()]
+    return [...this.#lost].flatMap(([id, { isReported }]) => (isReported ? [] : [id]))
   }
 
   /** `statusOf` returns the status with which a member has left the view. */
@@ -55,10 +70,7 @@ export class FilterQuorum {
     const before = this.#present
     this.#present = new Set(dataMembers.map(({ id }) => id))
     // Only dead members are lost. The others have announced that they leave, or now have weight 0.
-    this.addLost(
-      [...before].filter(id => statusOf(id) === 'dead'),
-      nowMs
-    )
+    for (const id of before) if (statusOf(id) === 'dead') this.#add(id, { atMs: nowMs, isReported: false })
     for (const id of this.#present) {
       // A restarted member is here too, and the process before it is certainly dead.
       this.#lost.delete(id)
@@ -66,10 +78,15 @@ export class FilterQuorum {
     }
   }
 
-  /** Also called with the lists of other members, from which one that joins during a split learns who was lost. */
-  addLost(ids: readonly PeerId[], nowMs: number): void {
-    for (const id of ids)
-      if (!this.#present.has(id) && this.#lost.size < LOST_MAX && !this.#hasEnded(id)) this.#lost.set(id, nowMs)
+  /** A member that joins during a split learns from the others who was lost. */
+  addReported(ids: readonly PeerId[], nowMs: number): void {
+    for (const id of ids) this.#add(id, { atMs: nowMs, isReported: true })
+  }
+
+  /** A known loss keeps its time, or each new link would restart the grace period. */
+  #add(id: PeerId, loss: Loss): void {
+    if (!this.#present.has(id) && this.#lost.size < LOST_MAX && !this.#deps.hasEnded(id))
+      this.#lost.getOrInsert(id, loss)
   }
 
   /** Whether no member that may be alive is missing, so that a change reaches every member. */
@@ -84,15 +101,13 @@ export class FilterQuorum {
    */
   #forget(nowMs: number): void {
     if (this.#lost.size === 0) return
+    const { hasEnded, lastReceivedAtMs, isMajorityByWitness } = this.#deps
+    for (const id of this.#lost.keys()) if (hasEnded(id)) this.#lost.delete(id)
+    if (!(isMajorityByWitness() ?? this.#isMajority())) return
     // The grace period counts only while all present members answer. Otherwise, with a stall between two deaths of one
     // split, this member would consider itself the majority after each of them.
-    const allAnsweredAtMs = Math.min(nowMs, ...[...this.#present].map(this.#lastReceivedAtMs))
-    let wasLostLately = false
-    for (const [id, atMs] of this.#lost) {
-      if (this.#hasEnded(id)) this.#lost.delete(id)
-      else if (allAnsweredAtMs - atMs < GRACE_MS) wasLostLately = true
-    }
-    if (this.#lost.size > 0 && !wasLostLately && this.#isMajority()) this.#lost.clear()
+    const allAnsweredAtMs = Math.min(nowMs, ...[...this.#present].map(lastReceivedAtMs))
+    for (const [id, { atMs }] of this.#lost) if (allAnsweredAtMs - atMs >= GRACE_MS) this.#lost.delete(id)
   }
 
   mayDeny(nowMs: number): boolean {

@@ -19,9 +19,8 @@ import type { DiscoverySource, Remake } from '../../base/ports/discovery.ts'
 import { isDebugEnabled } from '../../base/ports/runtime.ts'
 import type { Thread } from '../../base/ports/thread.ts'
 import type { Address, PeerId } from '../../base/ports/transport.ts'
-import type { WitnessRow } from '../../base/ports/witness.ts'
 import { errorText } from '../../base/thrown.ts'
-import type { WitnessExchange } from '../../cluster/membership/member-table.ts'
+import type { WitnessAnswer, WitnessExchange } from '../../cluster/witness/witness-client.ts'
 import type { Ports } from '../../member/build-context.ts'
 import type { MakeFeature } from '../../member/build-member.ts'
 import type { LeaveTime } from '../../member/leave.ts'
@@ -61,11 +60,11 @@ export type ThreadAnswers = {
     /** The application's logger accepts debug lines. */
     readonly logsDebug: boolean
   }): Promise<PeerId>
-  join(options: undefined): Promise<Health>
+  join(options: undefined): Promise<{ readonly health: Health; readonly hasQuorum: boolean }>
   ready(options: ReadyOptions): Promise<void>
   leave(time: LeaveTime): Promise<LeaveResult>
-  /** The result of the thread's `witnessExchange`. Without rows, it has failed. */
-  witnessAnswered(answer: { readonly rows: readonly WitnessRow[] | undefined }): Promise<void>
+  /** The result of the thread's `witnessExchange`. Undefined if it has failed. */
+  witnessAnswered(answer: WitnessAnswer | undefined): Promise<void>
 }
 
 export interface ThreadMessage {
@@ -127,11 +126,12 @@ export class ThreadedMember extends LocalMember {
       hasWitness: witness !== undefined,
       logsDebug: isDebugEnabled(this.modules.log)
     })
-    this.#threadHealth = await this.#thread.request('join', undefined)
+    const { health, hasQuorum } = await this.#thread.request('join', undefined)
+    this.#threadHealth = health
     this.#checkLater()
     // The list of voters that gave the thread its quorum may still be on its way here.
     const { clock } = this.modules
-    if (witness !== undefined && this.#threadHealth.ready.ok)
+    if (witness !== undefined && hasQuorum)
       await waitUntil(clock, clock.monotonic() + VOTERS_MS_MAX, () => this.hasQuorum)
   }
 
@@ -160,8 +160,8 @@ export class ThreadedMember extends LocalMember {
   /** The channel logs a failure, and `#threadEnded` reports a thread that can no longer receive the result. */
   async #exchangeForThread(exchange: WitnessExchange): Promise<void> {
     const [result] = await Promise.allSettled([this.modules.witness?.exchange(exchange)])
-    const rows = result.status === 'fulfilled' ? result.value : undefined
-    await Promise.allSettled([this.#thread.request('witnessAnswered', { rows })])
+    const answer = result.status === 'fulfilled' ? result.value : undefined
+    await Promise.allSettled([this.#thread.request('witnessAnswered', answer)])
   }
 
   override get state(): Mesh['state'] {
@@ -213,6 +213,12 @@ export class ThreadedMember extends LocalMember {
     const handedOver = await this.#threadLeaves(left())
     const own = before ?? (await super.leaveWithin(left()))
     return handedOver ?? { ...own, remaining: this.#reportLoss() }
+  }
+
+  /** The thread is the voter, and Node would stop it without running its last steps. */
+  override processExits(): void {
+    super.processExits()
+    if (this.modules.witness !== undefined) this.#thread.exitSync()
   }
 
   #reportLoss(): LeaveResult['remaining'] {

@@ -63,6 +63,23 @@ describe('processes with a witness', () => {
     expect(await memberRows()).toHaveLength(1)
   })
 
+  it.for([false, true])('say goodbye at process.exit(), also with a thread (%s)', async thread => {
+    const survivor = await processes.member(plan)
+    // A goodbye is lost if its socket or its thread is busy just then, so one of several is enough.
+    for (let exits = 1; exits <= 5; exits++) {
+      const exiting = await processes.member({ ...plan, thread })
+      await until('both vote', async () => (await voters()).length === 2)
+      await until('it has its keys', async () => (await survivor.ask('members')).filter(hasKeys).length === 2)
+      await survivor.ask('set', 'lamp', exits)
+      await exiting.ask('exit')
+      await until('it has departed', async () => (await survivor.ask('departures')).length === exits)
+      await until('one votes', async () => (await voters()).length === 1)
+      expect(await survivor.ask('get', 'lamp')).toMatchObject({ value: exits })
+      if ((await survivor.ask('departures')).includes('left')) break
+    }
+    expect(await survivor.ask('departures')).toContain('left')
+  })
+
   it('serve while the database is stopped, and survive a crash meanwhile', async () => {
     const [first, second, third] = await processes.mesh(3, plan)
     await until('all three vote', async () => (await voters()).length === 3)
@@ -103,7 +120,7 @@ describe.for(['pg', 'postgres'])('a finished program with the package %s', clien
   })
 })
 
-it('a process with a row and a wrong secret does not join, and commands show that it has no quorum', async () => {
+it('a process with a row and a wrong secret does not join, and has a quorum of its own', async () => {
   const member = await processes.member(plan)
   await member.ask('set', 'lamp', 30)
   const stranger = processes.start()
@@ -114,7 +131,8 @@ it('a process with a row and a wrong secret does not join, and commands show tha
     [{ self: true }],
     [{ self: true }]
   ])
-  await expect(stranger.ask('get', 'lamp')).rejects.toMatchObject({ code: 'ERR_MESH_NO_QUORUM' })
+  await stranger.ask('set', 'lamp', 0)
+  expect(await rowsWhere("id LIKE 'voters:%'")).toHaveLength(2)
   expect(await member.ask('get', 'lamp')).toMatchObject({ value: 30 })
 
   const env = { CACHEMESH_SECRET: secret }
@@ -152,6 +170,10 @@ describe('the command line', () => {
   })
 })
 
+function hasKeys({ weight }: Member): boolean {
+  return weight > 0
+}
+
 function environment(extra: NodeJS.ProcessEnv = {}): NodeJS.ProcessEnv {
   const mesh = { CACHEMESH_NAME: plan.name, CACHEMESH_SECRET: SECRET, CACHEMESH_WITNESS: server.url }
   return plainEnv(processes.dir, { ...mesh, ...extra })
@@ -173,11 +195,11 @@ function rowsWhere(condition: string): Promise<Record<string, unknown>[]> {
 }
 
 async function memberRows(): Promise<string[]> {
-  return (await rowsWhere("id <> 'voters'")).map(({ id }) => String(id)).sort()
+  return (await rowsWhere("id NOT LIKE 'voters:%'")).map(({ id }) => String(id)).sort()
 }
 
 async function voters(): Promise<string[]> {
-  return (await rowsWhere("id = 'voters'")).flatMap(({ data }) => JSON.parse(String(data)).ids).sort()
+  return (await rowsWhere("id LIKE 'voters:%'")).flatMap(({ data }) => JSON.parse(String(data)).ids).sort()
 }
 
 async function connectionCount(): Promise<number> {

@@ -142,6 +142,27 @@ describe('a key filter', () => {
     await t.until(products(t, 0).keyFilter.add(existingKey(100)))
     expect(await countLoaded(setup, 0, times(200, missingKey))).toBeLessThan(10)
   })
+
+  it.each([
+    { size: 4, witness: false },
+    { size: 2, witness: true }
+  ])('goes on after deploys whose old pods vanish (%j)', { tags: ['long'] }, async ({ size, witness }) => {
+    const setup = await startMesh(4 * size, { newIds: true, witness })
+    const { t } = setup
+    for (let spare = size; spare < 4 * size; spare++) await t.until(t.meshes[spare]?.leave() as Promise<unknown>)
+    await t.until(products(t, 0).keyFilter.fill(times(100, existingKey)))
+    for (let old = 0; old < 3 * size; old++) {
+      t.restart(old + size)
+      await t.run('2s')
+      t.losePower(old)
+      await t.run('3s')
+    }
+    await t.run('80s')
+    const last = 4 * size - 1
+    await t.until(products(t, last).keyFilter.add(existingKey(100)))
+    await t.until(products(t, last).keyFilter.fill(times(100, existingKey)))
+    expect(await countLoaded(setup, last, times(200, missingKey))).toBeLessThan(10)
+  })
 })
 
 describe('`keyFilter.add`', () => {

@@ -2,8 +2,6 @@ import { describe, expect, it } from 'vitest'
 import type { MemberRecord } from '../../../lib/cluster/membership/view.ts'
 import { FilterQuorum, GRACE_MS } from '../../../lib/features/key-filter/quorum.ts'
 
-const allAnswer = (): number => Number.POSITIVE_INFINITY
-
 type Listed = Pick<MemberRecord, 'id' | 'status'>
 
 /** Passes a view to the quorum. Each letter is a member. */
@@ -17,8 +15,12 @@ function view(
   quorum.update(dataMembers, id => departed[id], nowMs)
 }
 
-function quorumOf(members: string, exited = ''): FilterQuorum {
-  const quorum = new FilterQuorum(id => exited.includes(id), allAnswer)
+function quorumOf(members: string, exited = '', isMajorityByWitness?: boolean): FilterQuorum {
+  const quorum = new FilterQuorum({
+    hasEnded: id => exited.includes(id),
+    lastReceivedAtMs: () => Number.POSITIVE_INFINITY,
+    isMajorityByWitness: () => isMajorityByWitness
+  })
   view(quorum, members, -10_000)
   return quorum
 }
@@ -54,16 +56,38 @@ describe('the quorum of a filter', () => {
     expect(quorum.isComplete(60_000)).toBe(false)
   })
 
-  it('counts the lost members after a restart in the minority', () => {
-    const quorum = new FilterQuorum(() => false, allAnswer)
-    view(quorum, 'ab', 0)
-    quorum.addLost(['a', 'c', 'd', 'e'], 0)
-    expect([quorum.lost(0), quorum.isComplete(60_000)]).toEqual([['c', 'd', 'e'], false])
-    quorum.addLost(
-      Array.from({ length: 5_000 }, (_, i) => `x${i}`),
-      0
-    )
-    expect(quorum.lost(0)).toHaveLength(1_024)
+  it('counts the lost members after a restart in the minority, but does not pass them on', () => {
+    const quorum = quorumOf('ab')
+    quorum.addReported(['a', 'c', 'd', 'e'], 0)
+    expect([quorum.lossesToReport(0), quorum.isComplete(60_000)]).toEqual([[], false])
+  })
+
+  it('keeps a limited number of lost members', () => {
+    const quorum = quorumOf('ab')
+    const many = Array.from({ length: 5_000 }, (_, i): Listed => ({ id: `x${i}`, status: 'alive' }))
+    quorum.update(many, () => 'left', 0)
+    quorum.update([], () => 'dead', 0)
+    expect(quorum.lossesToReport(0)).toHaveLength(1_024)
+  })
+
+  it('does not restart the five seconds when a loss is reported again', () => {
+    const quorum = quorumOf('abc')
+    view(quorum, 'ab', 0, { c: 'dead' })
+    quorum.addReported(['c'], GRACE_MS - 1)
+    expect(quorum.isComplete(GRACE_MS)).toBe(true)
+  })
+
+  it('does not add up losses that follow each other without five quiet seconds', () => {
+    const quorum = quorumOf('abc')
+    const views = ['bcd', 'cde', 'def', 'efg']
+    for (const [i, members] of views.entries()) view(quorum, members, i * 4_000, { ['abcd'.charAt(i)]: 'dead' })
+    expect(quorum.isComplete(60_000)).toBe(true)
+  })
+
+  it.each([true, false])('lets a witness decide which half is the majority (%s)', isServing => {
+    const quorum = quorumOf('ab', '', isServing)
+    view(quorum, isServing ? 'b' : 'a', 0, { a: 'dead', b: 'dead' })
+    expect(quorum.isComplete(GRACE_MS)).toBe(isServing)
   })
 
   it('does not wait for a process that has exited', () => {
@@ -75,7 +99,7 @@ describe('the quorum of a filter', () => {
   it('neither counts a process that has exited nor tells others of it', () => {
     const quorum = quorumOf('abcde', 'cd')
     view(quorum, 'ab', 0, { c: 'dead', d: 'dead', e: 'dead' })
-    expect(quorum.lost(0)).toEqual(['e'])
+    expect(quorum.lossesToReport(0)).toEqual(['e'])
     expect([quorum.isComplete(GRACE_MS - 1), quorum.isComplete(GRACE_MS)]).toEqual([false, true])
   })
 

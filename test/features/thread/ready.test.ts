@@ -16,7 +16,7 @@ function threadOf(t: Cluster): Thread<ThreadAnswers> {
   const member = keysMember(t)
   const answers: ThreadAnswers = {
     make: async () => member.id,
-    join: async () => member.health(),
+    join: async () => ({ health: member.health(), hasQuorum: member.hasQuorum }),
     ready: options => member.ready(structuredClone(options)),
     leave: time => member.leaveWithin(time),
     witnessAnswered: () => Promise.reject(new Error('This mesh has no witness.'))
@@ -30,7 +30,8 @@ function threadOf(t: Cluster): Thread<ThreadAnswers> {
     ended: new Promise(() => {}),
     stop: async () => {
       isStopped = true
-    }
+    },
+    exitSync: () => member.processExits()
   }
 }
 

@@ -178,7 +178,7 @@ describe('the warnings of a split', () => {
     for (const index of [2, 3]) t.crash(index)
     await t.run('1m')
     const line =
-      'CACHEMESH_MEMBERS_LOST: 2 of 4 members have exited without goodbye: member-2[3], member-3[4]. Values that only they had are lost. Find out why they exited. A process that calls leave() first hands its values over.'
+      'CACHEMESH_MEMBERS_LOST: 2 of 4 members have exited without a handover: member-2[3], member-3[4]. Values that only they had are lost. Find out why they exited. A process that calls leave() first hands its values over.'
     expect(warned()).toEqual([[line], [line], [], []])
   })
 

@@ -1,38 +1,18 @@
 /** The rule of the witness, one part at a time. `witness-stories.test.ts` has whole applications. */
 import { describe, expect, it } from 'vitest'
-import type { Mesh } from '../../../lib/api/mesh.ts'
 import { MeshError } from '../../../lib/base/errors.ts'
-import { votersIn } from '../../../lib/cluster/membership/witness-rows.ts'
-import { type Cluster, type ClusterOptions, cluster } from '../../../lib/testing.ts'
+import { type Cluster, cluster } from '../../../lib/testing.ts'
 import { makeClient } from '../../support/client.ts'
 import { keysHeldBy } from '../../support/copied.ts'
 import { errorOf, mesh, newcomer, products, times, watch, weighing, withProducts } from '../../support/scenario.ts'
+import { changesOf, idsOf, rowsOf, serving, votersOf, warningsOf, withWitness } from './witness-mesh.ts'
 
 const LONG = { tags: ['long'] }
 
-/** The members find each other only through the witness. */
-function withWitness(size: number, seed: number, options: Partial<ClusterOptions> = {}): Promise<Cluster> {
-  return withProducts(size, seed, {}, { witness: true, seeds: [], newIds: true, ...options })
-}
+const LIST = 'voters:insecure'
 
-const rowsOf = (t: Cluster, region = '') => t.witness?.rowsOf({ mesh: 'sim', region }) ?? new Map()
-const votersOf = (t: Cluster, region = '') => votersIn([...rowsOf(t, region).values()]).ids
-const idsOf = (t: Cluster, ...indexes: number[]) => indexes.map(index => mesh(t, index).id)
-const serving = (t: Cluster) => [...t.meshes.keys()].filter(index => t.isAlive(index) && mesh(t, index).hasQuorum)
 const append = (t: Cluster, by: number, key: string) =>
   products<string[]>(t, by).update(key, (items = []) => [...items, 'new'])
-
-/** The values of the event `quorum` from now on. */
-function changesOf(member: Mesh): boolean[] {
-  const changes: boolean[] = []
-  member.on('quorum', hasQuorum => changes.push(hasQuorum))
-  return changes
-}
-
-function warningsOf(member: Mesh, code: string): string[] {
-  const { warnings } = member.memberStats()
-  return warnings.filter(warning => warning.code === code).map(({ message }) => message)
-}
 
 describe('the members', () => {
   it.each([1, 3])('find each other, and serve as soon as they have started (%i)', async size => {
@@ -52,7 +32,7 @@ describe('the members', () => {
   it('remove their row when they leave, so that a successor serves at once', async () => {
     const t = await withWitness(1, 15_111)
     await t.until(mesh(t, 0).leave())
-    expect([...rowsOf(t).keys()]).toEqual(['voters'])
+    expect([...rowsOf(t).keys()]).toEqual([LIST])
     t.restart(0)
     await t.until(mesh(t, 0).ready(), '1s')
   })
@@ -61,11 +41,13 @@ describe('the members', () => {
     const t = await withWitness(2, 15_112)
     t.crash(1)
     await t.run('15s')
-    expect([...rowsOf(t).keys()].sort()).toEqual(['member-0', 'voters'])
+    expect([...rowsOf(t).keys()].sort()).toEqual(['member-0', LIST])
   })
 
-  it('wait for the rows of crashed predecessors before they serve', async () => {
-    const t = await withWitness(1, 15_113)
+  it('wait for the rows of crashed predecessors at other addresses before they serve', async () => {
+    const t = await withWitness(2, 15_113)
+    await t.until(mesh(t, 0).leave())
+    t.crash(1)
     t.restart(0)
     await t.run('9s')
     expect([mesh(t, 0).state, mesh(t, 0).hasQuorum]).toEqual(['joining', false])
@@ -78,7 +60,7 @@ describe('the members', () => {
     const t = await withWitness(5, 15_114, { options: weighing([1, 1, 1, 0, 0]) })
     // Nobody finds a member without a row. If its first read came before the rows of the others, it needs a second one.
     await t.until(mesh(t, 3).ready(), '4s')
-    expect([...rowsOf(t).keys()].sort()).toEqual([...idsOf(t, 0, 1, 2), 'voters'])
+    expect([...rowsOf(t).keys()].sort()).toEqual([...idsOf(t, 0, 1, 2), LIST])
     expect(serving(t)).toEqual([0, 1, 2, 3, 4])
     t.cut([0, 3, 4], [1, 2])
     await t.run('4s')
@@ -142,6 +124,7 @@ describe('a split', () => {
     t.heal()
     await t.run('6s')
     expect([small, large, votersOf(t)]).toEqual([[false, true], [], idsOf(t, 0, 1, 2)])
+    expect(warningsOf(mesh(t, 0), 'CACHEMESH_QUORUM_BACK')).toHaveLength(1)
   })
 
   it.each([
@@ -284,6 +267,7 @@ describe('a whole mesh keeps its quorum', () => {
     t.healWitness()
     await t.run('15s')
     expect([mesh(t, 0).stats().witnessUnreachable, changes.flat()]).toEqual([0, []])
+    expect(mesh(t, 0).memberStats().warnings.at(-1)?.code).toBe('CACHEMESH_WITNESS_BACK')
   })
 
   it('when the witness returns after a deploy, and reaches a process behind a closed port first', LONG, async () => {

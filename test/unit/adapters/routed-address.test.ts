@@ -2,7 +2,7 @@ import type { NetworkInterfaceInfo } from 'node:os'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { type Routing, routedAddress, systemRouting } from '../../../lib/adapters/routed-address.ts'
 import type { DiscoverySource } from '../../../lib/base/ports/discovery.ts'
-import { witnessSource } from '../../../lib/cluster/membership/witness-source.ts'
+import { witnessSource } from '../../../lib/cluster/witness/witness-source.ts'
 import { createMesh, MeshError, seeds, type Witness } from '../../../lib/index.ts'
 
 const OWN = ['172.17.0.1', '10.1.0.5', '10.9.0.5', 'fd01::5', 'fd09::5']

@@ -21,6 +21,7 @@ it('a load that the circuit breaker refuses restarts the backoff of its key, and
       keyHistory: fake({ note: () => {} }),
       versions: fake({ declared: () => undefined }),
       replicator: fake({ isSyncing: () => false }),
+      topology: fake({}),
       store: fake({ value: () => undefined })
     }),
     () => {}

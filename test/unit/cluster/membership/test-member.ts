@@ -27,6 +27,7 @@ export class TestMember {
       stats: this.stats,
       nowMs: this.nowMs,
       quorum: minMembers,
+      machineId: 'm',
       hasRecords: () => false
     })
   }

@@ -8,16 +8,18 @@ import type { DiscoverySource } from '../../base/ports/discovery.ts'
 import type { Clock } from '../../base/ports/runtime.ts'
 import type { Address, PeerId } from '../../base/ports/transport.ts'
 import { FIND_MS_MAX } from '../discovery/sources.ts'
-import type { WitnessExchange } from './member-table.ts'
-import type { MembershipEvent } from './protocol.ts'
-import type { VoterMajority } from './voter-majority.ts'
-import type { WitnessChannel } from './witness-client.ts'
+import type { WitnessAnswer, WitnessChannel, WitnessExchange } from './witness-client.ts'
+import type { WitnessPoller } from './witness-poller.ts'
+
+/** The end of an exchange. */
+export type WitnessEvent = { type: 'witnessAnswered'; answer: WitnessAnswer } | { type: 'witnessFailed' }
 
 export interface WitnessDriverDeps {
   readonly witness: WitnessChannel
   readonly clock: Clock
-  readonly voterMajority: Pick<VoterMajority, 'poller' | 'canVote'>
-  readonly step: (event: MembershipEvent) => void
+  readonly poller: WitnessPoller
+  readonly canVote: boolean
+  readonly step: (event: WitnessEvent) => void
 }
 
 export class WitnessDriver implements DiscoverySource {
@@ -34,20 +36,20 @@ export class WitnessDriver implements DiscoverySource {
   /** The channel has logged a failure already. */
   perform(exchange: WitnessExchange): void {
     const { witness, step } = this.#deps
-    const ended = (event: MembershipEvent, error?: unknown): void => {
+    const ended = (event: WitnessEvent, error?: unknown): void => {
       this.#setupError = isMeshError(error, 'ERR_MESH_OPTION') ? error : undefined
       this.#firstExchange.resolve()
       step(event)
     }
     witness.exchange(exchange).then(
-      rows => ended({ type: 'witnessAnswered', rows }),
+      answer => ended({ type: 'witnessAnswered', answer }),
       (error: unknown) => ended({ type: 'witnessFailed' }, error)
     )
   }
 
   async find(): Promise<readonly Address[]> {
     await this.#firstExchange.promise
-    return this.#deps.voterMajority.poller.rows.addresses
+    return this.#deps.poller.rows.addresses
   }
 
   /** Resolves when the first exchange has ended, or has taken as long as a discovery source may. */
@@ -62,9 +64,9 @@ export class WitnessDriver implements DiscoverySource {
 
   /** If the row cannot be removed, it expires. */
   async stop(self: PeerId): Promise<void> {
-    const { witness, clock, voterMajority } = this.#deps
-    if (voterMajority.canVote && voterMajority.poller.isCurrent)
-      await within(clock, FIND_MS_MAX, Promise.allSettled([witness.exchange({ writes: [], removals: [self] })]))
+    const { witness, clock, poller, canVote } = this.#deps
+    if (canVote && poller.isCurrent)
+      await within(clock, FIND_MS_MAX, Promise.allSettled([witness.exchange({ removals: [self] })]))
     witness.close()
   }
 }

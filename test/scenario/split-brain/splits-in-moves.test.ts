@@ -1,0 +1,98 @@
+/**
+ * A split that begins while keys move. The serving side may still have the copies of earlier replicas, which lack what
+ * the smaller side has confirmed in its last 2.5 s (requests.md Q8).
+ */
+import { describe, expect, it, vi } from 'vitest'
+import { encodeKey } from '../../../lib/base/codec/keys.ts'
+import type { Cluster } from '../../../lib/testing.ts'
+import { NAMESPACE, rankedMembers } from '../../support/copied.ts'
+import { errorOf, mesh, orOurError, products, times } from '../../support/scenario.ts'
+import { withWitness } from './witness-mesh.ts'
+
+const LONG = { tags: ['long'] }
+const KEYS = times(200, i => `cart-${i}`)
+
+const append = (t: Cluster, by: number, key: string, item: string) =>
+  products<string[]>(t, by).update(key, (items = []) => [...items, item])
+
+const fill = (t: Cluster) => t.until(products(t, 0).setMany(KEYS.map(key => [key, ['old']])))
+
+describe('a split just after a member has resigned', LONG, () => {
+  /** Member 4 leaves. Returns the keys that have moved from it to 0 and 1, and which those change in the split. */
+  async function splitInLeave(): Promise<{ t: Cluster; moved: string[] }> {
+    const t = await withWitness(5, 15_940)
+    await fill(t)
+    const membersOf = rankedMembers(t)
+    const moved = KEYS.filter(
+      key =>
+        membersOf(key)[0] === 4 &&
+        membersOf(key)
+          .slice(1, 3)
+          .every(index => index < 2)
+    )
+    expect(moved).not.toEqual([])
+    void mesh(t, 4).leave()
+    while (t.partsOf(4).membership.self.status === 'alive') await t.world.step()
+    await t.run(50)
+    t.cut([0, 1], [2, 3, 4])
+    await t.until(Promise.all(moved.map(key => append(t, 0, key, 'confirmed'))))
+    await t.run('6s')
+    const { store } = t.partsOf(2)
+    expect(moved.filter(key => store.stampOf(NAMESPACE, encodeKey(key, 'products')) > 0)).toEqual(moved)
+    return { t, moved }
+  }
+
+  it('lets no read return its leftover, and no update build on it', async () => {
+    const { t, moved } = await splitInLeave()
+    const cache = products(t, 2)
+    expect(await t.until(cache.getMany(moved))).toEqual(moved.map(() => undefined))
+    for (const key of moved) {
+      expect([await t.until(cache.get(key)), await t.until(cache.touch(key, '1m'))]).toEqual([undefined, false])
+      expect(await errorOf(t, append(t, 2, key, 'lost'))).toMatchObject({ code: 'ERR_MESH_UNAVAILABLE' })
+    }
+    t.heal()
+    await t.run('8s')
+    expect(await t.until(cache.getMany(moved))).toEqual(moved.map(() => ['old', 'confirmed']))
+  })
+
+  it('lets a load replace its leftover', async () => {
+    const { t, moved } = await splitInLeave()
+    const [key] = moved as [string]
+    expect(await t.until(products(t, 2).getOrSet(key, async () => ['loaded']))).toEqual(['loaded'])
+    // The result may still be on its way to the primary, where only a read with a loader waits for it.
+    expect(await t.until(products(t, 3).getOrSet(key, async () => ['loaded again']))).toEqual(['loaded'])
+  })
+})
+
+it('a split just before a newcomer takes its keys loses no confirmed item', LONG, async () => {
+  const t = await withWitness(5, 15_941)
+  await t.until(mesh(t, 4).leave())
+  await fill(t)
+  t.restart(4)
+  const { membership } = t.partsOf(4)
+  const takeWeight = membership.takeWeight.bind(membership)
+  vi.spyOn(membership, 'takeWeight').mockImplementation((...terms) => {
+    t.cut([0, 4], [1, 2, 3])
+    takeWeight(...terms)
+  })
+  while (membership.self.weight === 0) await t.world.step()
+  await t.run(50)
+  const appendAll = (by: number) => t.until(Promise.all(KEYS.map(key => orOurError(append(t, by, key, `by ${by}`)))))
+  const onSmallerSide = await appendAll(0)
+  await t.run('3s')
+  await appendAll(1)
+  t.heal()
+  await t.run('8s')
+  const carts = await t.until(products<string[]>(t, 1).getMany(KEYS))
+  expect(KEYS.filter((_, i) => onSmallerSide[i] !== undefined && !carts[i]?.includes('by 0'))).toEqual([])
+})
+
+it('a backup that was made between the losses of both replicas is no leftover', LONG, async () => {
+  const t = await withWitness(5, 15_942)
+  await fill(t)
+  for (const index of [0, 1]) {
+    t.losePower(index)
+    await t.run('5s')
+  }
+  expect(await t.until(products(t, 2).getMany(KEYS))).toEqual(KEYS.map(() => ['old']))
+})
