@@ -9,8 +9,8 @@ import mysql from 'mysql2/promise'
 import { afterAll, beforeAll, beforeEach, expect, onTestFinished, test } from 'vitest'
 import type { Witness } from '../../../lib/index.ts'
 import { until } from '../../e2e/processes.ts'
+import { MARIADB, type Server, startMariaDb } from '../../e2e/servers.ts'
 import { blockWith } from './page.ts'
-import { MARIADB, type Server, startMariaDb } from './servers.ts'
 import { witnessSuite } from './witness.suite.ts'
 
 /** It is inside the project, so that it finds mysql2. */

@@ -11,8 +11,8 @@ import { isMeshError, type Witness, type WitnessConnection } from '../../../lib/
 import { postgresWitness, setupSql } from '../../../lib/integrations/postgres.ts'
 import { POSTGRES_BIN, PostgresServer, WITHOUT_POSTGRES } from '../../e2e/postgres/postgres-server.ts'
 import { until } from '../../e2e/processes.ts'
+import { PGBOUNCER, type Server, startPgBouncer } from '../../e2e/servers.ts'
 import { blockWith } from './page.ts'
-import { PGBOUNCER, type Server, startPgBouncer } from './servers.ts'
 import { witnessSuite } from './witness.suite.ts'
 
 const CLIENTS = [

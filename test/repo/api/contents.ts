@@ -100,6 +100,7 @@ function exportsOf(entry: string): Declaration[] {
 
 /** An application does not call the methods of these types. It implements them, or another library calls them. */
 const NOT_CALLED = new Set([
+  'BackingStore',
   'KeyvStore',
   'Logger',
   'MeshCacheManager',

@@ -1,16 +1,17 @@
-/** A real PgBouncer and a real MariaDB for tests, each with files of its own. */
+/** A real PgBouncer, MariaDB and Redis for tests, each with files of its own. */
 import { execFile, type SpawnOptions, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir, userInfo } from 'node:os'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
-import { ownerOf, type PostgresServer } from '../../e2e/postgres/postgres-server.ts'
-import { freePorts, until } from '../../e2e/processes.ts'
+import { ownerOf, type PostgresServer } from './postgres/postgres-server.ts'
+import { freePorts, until } from './processes.ts'
 
 /** Each is undefined if it is not installed. */
 export const PGBOUNCER = programNamed('pgbouncer')
 export const MARIADB = programNamed('mariadbd')
+export const REDIS = programNamed('redis-server')
 
 export interface Server {
   readonly url: string
@@ -48,6 +49,14 @@ export async function startMariaDb(): Promise<Server> {
   return { url: `mysql://root@127.0.0.1:${port}/test`, end }
 }
 
+export async function startRedis(): Promise<Server> {
+  const dir = mkdtempSync(join(tmpdir(), 'cachemesh-redis-'))
+  const port = await freePorts(1)
+  const settings = ['--bind', '127.0.0.1', '--port', `${port}`, '--save', '']
+  const end = await serve(REDIS as string, settings, 'Ready to accept connections', { cwd: dir })
+  return { url: `redis://127.0.0.1:${port}`, end }
+}
+
 /** Starts a server, and waits until its log says `ready`. Returns the function that kills it and removes its files. */
 async function serve(
   program: string,
@@ -55,12 +64,10 @@ async function serve(
   ready: string,
   options: SpawnOptions & { cwd: string }
 ): Promise<Server['end']> {
-  const child = spawn(program, args, { ...options, stdio: ['ignore', 'ignore', 'pipe'] })
+  const child = spawn(program, args, { ...options, stdio: ['ignore', 'pipe', 'pipe'] })
   const closed = once(child, 'close')
   let log = ''
-  child.stderr.on('data', text => {
-    log += text
-  })
+  for (const stream of [child.stdout, child.stderr]) stream.on('data', text => (log += text))
   await until(`${program} is ready`, () => {
     if (child.exitCode !== null) throw new Error(`${program} has exited:\n${log}`)
     return log.includes(ready)

@@ -1,25 +1,17 @@
 import { EventEmitter, once } from 'node:events'
 import type { Server } from 'node:http'
 import type { AddressInfo } from 'node:net'
-import fastifyCookie from '@fastify/cookie'
-import fastifySession from '@fastify/session'
 import express from 'express'
 import session, { type Session } from 'express-session'
-import fastify from 'fastify'
 import { describe, expect, it, vi } from 'vitest'
-import { createMesh, type Mesh } from '../../lib/index.ts'
-import { type SessionOptions, type SessionStore, sessionStore } from '../../lib/integrations/session.ts'
-import { type Cluster, cluster } from '../../lib/testing.ts'
-import { times } from '../support/scenario.ts'
+import { createMesh, type Mesh } from '../../../lib/index.ts'
+import { type SessionOptions, type SessionStore, sessionStore } from '../../../lib/integrations/session.ts'
+import { type Cluster, cluster } from '../../../lib/testing.ts'
+import { times } from '../../support/scenario.ts'
+import { Application, callbackOf, shareClock } from './simulated-store.ts'
 
 declare module 'express-session' {
   interface SessionData {
-    user: string
-  }
-}
-
-declare module 'fastify' {
-  interface Session {
     user: string
   }
 }
@@ -34,13 +26,6 @@ async function startStores(seed: number): Promise<{ t: Cluster; stores: SessionS
 }
 
 type Method = (callback: (error: unknown, answer?: never) => void) => void
-
-/** Calls a method of a store, and resolves with what its callback gets. */
-function callbackOf<T>(method: Method): Promise<T> {
-  return new Promise<T>((resolve, reject) => {
-    method((error, answer) => (error ? reject(error) : resolve(answer as T)))
-  })
-}
 
 function call<T>(t: Cluster, method: Method): Promise<T> {
   return t.until(callbackOf<T>(method))
@@ -243,6 +228,23 @@ describe('sessionStore', () => {
     expect(await read()).toMatchObject({ user: 'Bob', cookie: { originalMaxAge: expect.any(Number) } })
   })
 
+  it.each([
+    ['only reads', undefined],
+    ['changes the data', { user: 'Bob' }]
+  ])('keeps a longer maxAge if a slow request of express-session %s', async (_, change) => {
+    const t = cluster(3, { seed: 16_010 })
+    await shareClock(t)
+    const [first, second] = t.meshes.map(mesh => new Application(mesh, {})) as [Application, Application]
+    await t.until(first.logIn('a', 100_000))
+    await t.run('10s')
+    const [slow, remembering] = (await t.until(Promise.all([first.open('a'), second.open('a')]))) as [Session, Session]
+    remembering.cookie.maxAge = 3_600_000
+    await t.until(second.close(remembering))
+    await t.until(first.close(slow, change))
+    await t.run('200s')
+    expect(await t.until(first.open('a'))).toMatchObject({ cookie: { originalMaxAge: 3_600_000 }, ...change })
+  })
+
   it('refuses a session of express-session that has grown over 1 MB', async () => {
     const t = cluster(1, { seed: 42, options: { memory: '100mb' } })
     await t.run('3s')
@@ -381,11 +383,7 @@ describe.each([
   /** Each member has read each session. `Date.now` follows the virtual time. */
   async function startReading(seed: number, maxAge: number | null = LIFETIME_MS, options: SessionOptions = {}) {
     const t = cluster(3, { seed })
-    await t.run('8s')
-    const wallMsOf = (index: number) => t.partsOf(index).meshClock.wallOf(t.partsOf(index).meshClock.now())
-    vi.spyOn(Date, 'now').mockImplementation(() => Math.round(wallMsOf(0)))
-    for (const index of [1, 2]) t.jumpClock(index, wallMsOf(0) - wallMsOf(index))
-    await t.run('8s')
+    await shareClock(t)
     const stores = t.meshes.map(
       (mesh): SessionStore => sessionStore(mesh, session.Store, { ttl: LIFETIME_MS, ...options })
     )
@@ -456,66 +454,5 @@ describe.each([
   it('read from the primary with near: false', async () => {
     const { caches } = await startReading(14_705, LIFETIME_MS, { near: false })
     expect(caches.map(cache => cache.stats().reads.near)).toEqual([0, 0, 0])
-  })
-})
-
-describe('@fastify/session', () => {
-  type Cookies = Record<string, string>
-
-  /** `/slow` reads its session, and lets a login in another request complete before it ends. */
-  async function serveFastify(mesh: Mesh) {
-    const app = fastify()
-    const store = sessionStore(mesh, EventEmitter)
-    await app.register(fastifyCookie)
-    await app.register(fastifySession, {
-      store,
-      secret: 'tea'.repeat(11),
-      cookie: { secure: false, maxAge: 3_600_000 }
-    })
-    app.get('/', async ({ session }) => ({ user: session.get('user'), maxAge: session.cookie.originalMaxAge }))
-    app.get('/login', async ({ session }) => session.set('user', 'Ann'))
-    app.get('/logout', ({ session }) => session.destroy())
-    app.get('/renew', ({ session }) => session.regenerate())
-    app.get<{ Querystring: { maxAge?: string } }>('/slow', async ({ session, query, cookies }) => {
-      await app.inject({ url: '/login', cookies: cookies as Cookies })
-      if (query.maxAge !== undefined) session.options({ maxAge: Number(query.maxAge) })
-    })
-    return {
-      /** Returns the cookies that the response sets. */
-      async visit(url: string, cookies: Cookies = {}): Promise<Cookies> {
-        const response = await app.inject({ url, cookies })
-        return Object.fromEntries(response.cookies.map(({ name, value }) => [name, value]))
-      },
-      sessionOf: async (cookies: Cookies) => (await app.inject({ url: '/', cookies })).json()
-    }
-  }
-
-  it('logs a user in and out', async () => {
-    await using mesh = await createMesh({ name: 'fastify-session', listen: false })
-    const { visit, sessionOf } = await serveFastify(mesh)
-    const cookies = await visit('/')
-    await visit('/login', cookies)
-    expect(await sessionOf(cookies)).toHaveProperty('user', 'Ann')
-    await visit('/logout', cookies)
-    expect(await sessionOf(cookies)).not.toHaveProperty('user')
-  })
-
-  it.each([
-    { what: 'only reads', query: '', maxAge: 3_600_000 },
-    { what: 'sets a maxAge', query: '?maxAge=7200000', maxAge: 7_200_000 }
-  ])('keeps a concurrent change if a slow request $what', async ({ query, maxAge }) => {
-    await using mesh = await createMesh({ name: 'fastify-session', listen: false })
-    const { visit, sessionOf } = await serveFastify(mesh)
-    const cookies = await visit('/')
-    await visit(`/slow${query}`, cookies)
-    expect(await sessionOf(cookies)).toEqual({ user: 'Ann', maxAge })
-  })
-
-  it('ends the old cookie of a regenerated session, although the new one counts as unmodified', async () => {
-    await using mesh = await createMesh({ name: 'fastify-session', listen: false })
-    const { visit, sessionOf } = await serveFastify(mesh)
-    const cookies = await visit('/login')
-    await visit('/renew', cookies)
-    expect(await sessionOf(cookies)).not.toHaveProperty('user')
   })
 })
