@@ -7,7 +7,7 @@ import { exitOnSignals, refuse } from '../support/command-line.ts'
 const BENCHMARKS: Record<string, { readonly about: string; readonly nodeFlags?: readonly string[] }> = {
   app: { about: 'CPU time, latency and stale reads of a whole application, beside Redis and other caches' },
   production: { about: 'HTTP servers with PostgreSQL over a network: cold, empty, warm, and around a deploy' },
-  sessions: { about: 'CPU time and latency of Express requests with a session, beside connect-redis' },
+  sessions: { about: 'CPU time and latency of Express requests with a session, beside Redis and PostgreSQL' },
   calls: { about: 'throughput and latency of single calls, beside Redis' },
   busy: { about: 'pods under CPU quotas, beside Redis: steady load, one overloaded pod, a join and a deploy' },
   replay: { about: 'database calls for a trace file of your own, beside Redis' },

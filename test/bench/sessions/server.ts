@@ -1,10 +1,11 @@
 /** An Express process of `npm run bench -- sessions`. It answers each message with its round trips so far. */
 import { once } from 'node:events'
 import type { AddressInfo } from 'node:net'
-import type { MeshOptions } from 'cachemesh'
+import type { Mesh, MeshOptions } from 'cachemesh'
 import express from 'express'
 import session, { type Store } from 'express-session'
 import type { RedisClientOptions } from 'redis'
+import { COOKIE_SECRET, MAX_AGE_MS, USER } from './user.ts'
 
 interface MeshPlan {
   readonly mesh: MeshOptions
@@ -13,7 +14,13 @@ interface MeshPlan {
   readonly members: number
 }
 
-export type ServerPlan = MeshPlan | { readonly redis: NonNullable<RedisClientOptions['socket']> }
+interface PostgresPlan {
+  readonly postgres: string
+  /** Puts a mesh in front of the store. */
+  readonly cache: MeshPlan | undefined
+}
+
+export type ServerPlan = MeshPlan | PostgresPlan | { readonly redis: NonNullable<RedisClientOptions['socket']> }
 
 interface OpenStore {
   readonly store: Store
@@ -21,16 +28,14 @@ interface OpenStore {
   roundTrips(): number
 }
 
-const USER = { id: 42, name: 'Ada Lovelace', roles: ['customer'], cart: [{ id: 7, count: 2 }], csrf: 'x'.repeat(40) }
-
 // This process exits even if the benchmark is interrupted.
 process.on('disconnect', () => process.exit())
 
 const plan = JSON.parse(process.argv[2] as string) as ServerPlan
-const { store, roundTrips } = 'mesh' in plan ? await joinMesh(plan) : await connectToRedis(plan.redis)
-const cookie = { maxAge: 3_600_000 }
+const { store, roundTrips } = await openStore(plan)
+const cookie = { maxAge: MAX_AGE_MS }
 const server = express()
-  .use(session({ store, secret: 'secret', resave: false, saveUninitialized: false, rolling: true, cookie }))
+  .use(session({ store, secret: COOKIE_SECRET, resave: false, saveUninitialized: false, rolling: true, cookie }))
   .use((request, response) => {
     const data = request.session as unknown as { user?: object; views: number }
     if (request.url === '/login') Object.assign(data, { user: USER, views: 0 })
@@ -43,14 +48,33 @@ await once(server, 'listening')
 process.on('message', () => process.send?.(roundTrips()))
 process.send?.((server.address() as AddressInfo).port)
 
-async function joinMesh({ mesh: options, seeds: addresses, near, members }: MeshPlan): Promise<OpenStore> {
-  const [{ createMesh, seeds }, { sessionStore }] = await Promise.all([
-    import('cachemesh'),
-    import('cachemesh/session')
-  ])
+function openStore(plan: ServerPlan): Promise<OpenStore> {
+  if ('postgres' in plan) return connectToPostgres(plan)
+  return 'mesh' in plan ? keepInMesh(plan) : connectToRedis(plan.redis)
+}
+
+async function joinMesh({ mesh: options, seeds: addresses, members }: MeshPlan): Promise<Mesh> {
+  const { createMesh, seeds } = await import('cachemesh')
   const mesh = await createMesh({ ...options, log: false, ...(addresses && { discovery: [seeds(addresses)] }) })
-  const store = sessionStore(mesh, session.Store, { near })
   await mesh.ready({ members, timeout: '1m' })
+  return mesh
+}
+
+/** Only queries count as round trips here. */
+async function connectToPostgres({ postgres, cache }: PostgresPlan): Promise<OpenStore> {
+  const [{ Pool }, { default: connectPg }] = await Promise.all([import('pg'), import('connect-pg-simple')])
+  // Idle connections stay open while the other store has its turn.
+  const pool = new Pool({ connectionString: postgres, idleTimeoutMillis: 0 })
+  const roundTrips = countCalls(pool, ['query'])
+  const store = new (connectPg(session))({ pool, pruneSessionInterval: false })
+  if (cache === undefined) return { store, roundTrips }
+  const { sessionStore } = await import('cachemesh/session')
+  return { store: sessionStore(await joinMesh(cache), session.Store, { store }), roundTrips }
+}
+
+async function keepInMesh(plan: MeshPlan): Promise<OpenStore> {
+  const [mesh, { sessionStore }] = await Promise.all([joinMesh(plan), import('cachemesh/session')])
+  const store = sessionStore(mesh, session.Store, { near: plan.near })
   const sessions = mesh.cache('sessions')
   const writes = countCalls(sessions, ['set', 'apply', 'touch'])
   return { store, roundTrips: () => writes() + sessions.stats().reads.primary + sessions.stats().reads.backup }
