@@ -7,11 +7,13 @@ import { once } from 'node:events'
 import type { AddressInfo } from 'node:net'
 import { createInterface } from 'node:readline'
 import { parseArgs } from 'node:util'
-import { hasPostgres } from '../postgres.ts'
+import { Client, hasPostgres } from '../postgres.ts'
 import { type Started, start } from '../processes.ts'
 import { Balancer } from './balancer.ts'
 
 const PROCESSES = 3
+/** The table of `connect-pg-simple`, which a real application creates in a migration. */
+const CREATE_SESSIONS = 'CREATE TABLE session (sid text PRIMARY KEY, sess json NOT NULL, expire timestamptz NOT NULL)'
 const USAGE = 'Usage: npm run example -- --port 3000'
 
 const balancer = new Balancer()
@@ -32,6 +34,7 @@ async function run(): Promise<void> {
     if (!isStopping) fail('The database has exited. Start the example again.')
   })
   if (!(await hasPostgres(database.url))) fail('The package @electric-sql/pglite is missing. Run `npm install`.')
+  await new Client(database.url).query(CREATE_SESSIONS)
   const env = {
     // Two examples that run at once have different ports, and so different meshes.
     MESH_NAME: `auction-${port}`,

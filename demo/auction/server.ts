@@ -11,9 +11,11 @@ import { followPostgres, postgresWitness } from 'cachemesh/postgres'
 import { expressStore } from 'cachemesh/rate-limit'
 import { sessionStore } from 'cachemesh/session'
 import { createAdapter } from 'cachemesh/socket.io'
+import connectPg from 'connect-pg-simple'
 import express, { type RequestHandler } from 'express'
 import { rateLimit } from 'express-rate-limit'
 import session from 'express-session'
+import type { Pool } from 'pg'
 import { Server } from 'socket.io'
 import { announce } from '../child.ts'
 import { Client } from '../postgres.ts'
@@ -78,9 +80,12 @@ async function publishPrices(): Promise<void> {
 
 // Sessions
 
+const PgStore = connectPg(session)
+const store = new PgStore({ pool: database as unknown as Pool })
+
 app.use(
   session({
-    store: sessionStore(mesh, session.Store),
+    store: sessionStore(mesh, session.Store, { store }),
     secret: SESSION_SECRET,
     resave: false,
     saveUninitialized: false,
@@ -151,7 +156,7 @@ const schedule = every(2_000, tick =>
 process.once('SIGTERM', async () => {
   await schedule.stop()
   await io.close() // closes the HTTP server too
-  await mesh.leave() // hands values, sessions, counts and ticks to the others
+  await mesh.leave() // hands values, counts and ticks to the others
   process.exit()
 })
 
