@@ -3,7 +3,10 @@ import { isSessionEnded, type SessionData } from './session-data.ts'
 
 type Callback = (error?: unknown, answer?: never) => void
 
-/** A store of `express-session` or `@fastify/session`, such as `connect-pg-simple` or `connect-redis`. */
+/**
+ * A store of `express-session` or `@fastify/session`, such as `connect-pg-simple` or `connect-redis`. The parameters
+ * have the type `never` only so that the session and callback types of any store are accepted.
+ */
 export interface BackingStore {
   get(id: string, callback: never): unknown
   set(id: string, session: never, callback: never): unknown

@@ -109,9 +109,8 @@ export class CachedSessions implements Sessions {
   #update(id: string, session: SessionData, before: Snapshot): Promise<unknown> | undefined {
     // With `resave: true`, every request saves its session.
     if (dataOf(session) === before.data) return this.touch(id, session)
-    if (hasNewMaxAge(session, before.maxAgeMs))
-      return this.#saveNewMaxAge(id, session, () => this.#replace(id, session, false))
-    return this.#invalidateAfter(id, this.#replace(id, session, true))
+    const keepsMaxAge = !hasNewMaxAge(session, before.maxAgeMs)
+    return this.#save(id, session, keepsMaxAge, () => this.#replace(id, session, keepsMaxAge))
   }
 
   touch(id: string, session: SessionData): Promise<unknown> | undefined {
@@ -119,7 +118,7 @@ export class CachedSessions implements Sessions {
     // A logout may change nothing but the cookie.
     if (leftMsOf(session) <= 0) return this.destroy(id)
     if (before !== undefined && hasNewMaxAge(session, before.maxAgeMs))
-      return this.#saveNewMaxAge(id, session, () => this.#replaceCookie(id, session, false))
+      return this.#save(id, session, false, () => this.#replaceCookie(id, session, false))
     return this.#extendOnce(id, session, () =>
       this.#store.has('touch') ? this.#store.call('touch', id, session) : this.#replaceCookie(id, session, true)
     )
@@ -132,9 +131,9 @@ export class CachedSessions implements Sessions {
     if (isOvertaken(session, copy.cookie?.expires)) keepLongerMaxAge(session, copy)
     const keepsMaxAge = !hasNewMaxAge(session, maxAgeMsOf(copy))
     if (!hasSameData(session, generation))
-      return await this.#invalidateAfter(id, this.#replace(id, session, keepsMaxAge, generation))
+      return await this.#save(id, session, keepsMaxAge, () => this.#replace(id, session, keepsMaxAge, generation))
     if (hasShortenedCookie(session) || !haveSameCookie(session, copy))
-      return await this.#invalidateAfter(id, this.#replaceCookie(id, session, keepsMaxAge, generation))
+      return await this.#save(id, session, keepsMaxAge, () => this.#replaceCookie(id, session, keepsMaxAge, generation))
     return await this.#extendOnce(id, session, () => this.#replaceCookie(id, session, true, generation))
   }
 
@@ -164,11 +163,15 @@ export class CachedSessions implements Sessions {
   readonly #reportStaleCopy = (error: unknown): void =>
     this.#mesh.reportFallback('other processes may return an old session until their copy expires', error)
 
-  /** The write counts as an extension. Otherwise a slower request would touch the session with its old `maxAge`. */
-  async #saveNewMaxAge(id: string, session: SessionData, write: () => Promise<void>): Promise<void> {
-    await this.#marks
-      .set(['extended', id], 1, { ttl: exactTtl(this.#copyMsOf(session)), timeout: MARK_TIMEOUT_MS })
-      .catch(error => this.#mesh.reportFallback('a new maxAge was not announced to concurrent requests', error))
+  /**
+   * A new `maxAge` counts as an extension, and renews that mark. Otherwise a slower request would touch the session with
+   * its old `maxAge`, and the mark of a longer one could block the extensions until the session has expired.
+   */
+  async #save(id: string, session: SessionData, keepsMaxAge: boolean, write: () => Promise<void>): Promise<void> {
+    if (!keepsMaxAge)
+      await this.#marks
+        .set(['extended', id], 1, { ttl: exactTtl(this.#copyMsOf(session)), timeout: MARK_TIMEOUT_MS })
+        .catch(error => this.#mesh.reportFallback('a new maxAge was not announced to concurrent requests', error))
     await this.#invalidateAfter(id, write())
   }
 

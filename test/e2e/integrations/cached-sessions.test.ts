@@ -159,13 +159,14 @@ for (const { store, framework, open, program } of SETUPS)
       })
     })
 
-    it.runIf(open === postgres)('followPostgres ends the copy of a deleted row at once', async () => {
-      await Promise.all([0, 1].map(index => get(index, '/follow')))
-      const cookie = await logIn()
-      await database.deleteAll()
-      await get(0, '/caught-up')
-      await expectUser(cookie, 'nobody')
-    })
+    if (open === postgres)
+      it('followPostgres ends the copy of a deleted row at once', async () => {
+        await Promise.all([0, 1].map(index => get(index, '/follow')))
+        const cookie = await logIn()
+        await database.deleteAll()
+        await get(0, '/caught-up')
+        await expectUser(cookie, 'nobody')
+      })
 
     it('a crash of all processes logs nobody out', async () => {
       const cookie = await logIn()

@@ -49,6 +49,7 @@ async function serve(options: SessionOptions, cookie: { maxAge?: number } = { ma
   app.get('/logout', ({ session }) => session.destroy())
   app.get('/renew', ({ session }) => session.regenerate())
   return {
+    mesh,
     /** Returns the cookies that the response sets. */
     async visit(query: Query | string, cookies: Cookies = {}): Promise<Cookies> {
       const url = typeof query === 'string' ? query : `/?${new URLSearchParams({ ...query })}`
@@ -142,4 +143,15 @@ it('writes a rolling session once in the life of its copy, with the expiry that 
   expect(store.queries).toEqual(['get', 'get', 'set'])
   const [{ json }] = [...store.rows.values()] as [{ json: string; expiresAt: number }]
   expect(JSON.parse(json)).toMatchObject({ user: 'Ann', cookie: { expires: new Date(nowMs + HOUR_MS).toISOString() } })
+})
+
+it('does not let the last extension of a long maxAge delay those of a short one', async () => {
+  const store = newStore()
+  const { mesh, visit } = await serve({ store, cacheTtl: '1h' }, { maxAge: MONTH_MS })
+  const cookies = await visit({ user: 'Ann' })
+  await visit({}, cookies)
+  await visit({ maxAge: `${HOUR_MS}` }, cookies)
+  const [id] = [...store.rows.keys()] as [string]
+  const mark = await mesh.counter('session-copies-marks', { ttl: '1m', backups: 0 }).getEntry(['extended', id])
+  expect((mark?.expiresAt ?? 0) - Date.now()).toBeLessThan(HOUR_MS / 50)
 })
