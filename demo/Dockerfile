@@ -1,7 +1,7 @@
 # A member that Redis clients can use, for machines without Node. For example, from the folder of this file:
 #
 #   docker build --tag cachemesh .
-#   docker run --publish 127.0.0.1:6379:6379 --env CACHEMESH_REDIS_PASSWORD=at-least-16-characters cachemesh
+#   docker run --init --publish 127.0.0.1:6379:6379 --env CACHEMESH_REDIS_PASSWORD=at-least-16-characters cachemesh
 #
 # `compose.yaml` starts three of them.
 FROM node:26-slim

@@ -11,6 +11,7 @@
 
 x-member: &member
   build: .
+  init: true # otherwise Node is process 1, and ignores a SIGTERM during its start
   command:
     - redis
     - --listen=0.0.0.0:7700
@@ -31,6 +32,7 @@ services:
 
   dashboard:
     build: .
+    init: true
     hostname: dashboard
     environment: *environment
     ports: ['127.0.0.1:3000:3000']

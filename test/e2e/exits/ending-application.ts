@@ -15,6 +15,7 @@ export interface Application {
   readonly meshes: readonly MeshOptions[]
   /** Keys to write to each mesh. They have no backup, so only a handover saves those that this process owns. */
   readonly keys?: readonly string[]
+  readonly seeds?: readonly string[]
 }
 
 /** Long enough for a process without work to begin its leave. A busy machine cannot fail a test because of it. */
@@ -181,6 +182,11 @@ const applications = {
     }
     await serve()
     void mesh.cache('pages', { ttl: '1h' }).getOrSet('home', render).then(print)
+  },
+  async reportsStart() {
+    const { seeds } = await import('../../../lib/index.ts')
+    await join({ ...(application.meshes[0] as MeshOptions), discovery: [seeds(application.seeds ?? [])] })
+    print('started')
   },
   async reportsLeave() {
     const mesh = await join()

@@ -7,6 +7,7 @@
 import { spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { readFileSync, writeFileSync } from 'node:fs'
+import { type AddressInfo, createServer } from 'node:net'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { pathToFileURL } from 'node:url'
@@ -194,6 +195,28 @@ describe('a process', () => {
     process.kill(Number(readFileSync(`/proc/${child.pid}/task/${child.pid}/children`, 'utf8')), 'SIGTERM')
     child.stdin.write('request\n')
     expect(await ended).toEqual({ end: 143, lines: ['answered'] })
+  })
+
+  /** A seed that never answers keeps `createMesh` waiting. Its first connection shows that the call has begun. */
+  async function stopWhileStarting(command: readonly string[], options: MeshOptions) {
+    const seed = createServer(socket => socket.on('error', () => {}).resume()).listen(0, '127.0.0.1')
+    onTestFinished(() => void seed.close())
+    await once(seed, 'listening')
+    const seeds = [`127.0.0.1:${(seed.address() as AddressInfo).port}`]
+    const application: Application = { kind: 'reportsStart', meshes: [options], seeds }
+    const { child, ended } = start(application, { ...NODE, command: [...command, process.execPath] })
+    await once(seed, 'connection')
+    const pid = command.length === 0 ? child.pid : readFileSync(`/proc/${child.pid}/task/${child.pid}/children`, 'utf8')
+    process.kill(Number(pid), 'SIGTERM')
+    return ended
+  }
+
+  it.each([SHOP, THREADED])('ends by a SIGTERM while it starts, with %o', async options => {
+    expect(await stopWhileStarting([], options)).toEqual({ end: 'SIGTERM', lines: [] })
+  })
+
+  it.runIf(canRunProcess1).each([SHOP, THREADED])('does so as process 1 too, with %o', async options => {
+    expect(await stopWhileStarting(['unshare', ...AS_PROCESS_1], options)).toEqual({ end: 143, lines: [] })
   })
 
   async function leaveWhilePeerHangs() {
