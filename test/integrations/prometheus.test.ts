@@ -49,6 +49,18 @@ it('has each metric that the pages, their alerts and the dashboard for Grafana n
   expect(named.filter(name => !known.includes(name))).toEqual([])
 })
 
+it('mixes no environments in the dashboard for Grafana or in the alerts', () => {
+  const textOf = (file: string) => readFileSync(join(import.meta.dirname, '../..', file), 'utf8')
+  const panels: { targets: { expr: string }[] }[] = JSON.parse(textOf('demo/grafana.json')).panels
+  const selectors = panels.flatMap(({ targets }) => targets.flatMap(({ expr }) => expr.match(/cachemesh_[^)]*/g)))
+  expect(selectors.length).toBeGreaterThan(10)
+  for (const selector of selectors) expect(selector).toContain('{namespace="$namespace",job="$job"')
+  const [rules = ''] = /^groups:.*?^```/ms.exec(textOf('lib/docs/operations/observability.md')) ?? []
+  const aggregations = rules.match(/\b(min|max|sum)\b[^)]*/g) ?? []
+  expect(aggregations.length).toBeGreaterThan(4)
+  for (const aggregation of aggregations) expect(aggregation).toContain(' by (namespace, job')
+})
+
 it('answers for all members of the mesh or of the host, and counts those that do not answer', async () => {
   const t = cluster(3, {
     seed: 2,
