@@ -1,6 +1,7 @@
 import { expect, it } from 'vitest'
 import { NO_BYTES } from '../../lib/base/bytes.ts'
 import { ScatterGather } from '../../lib/cache/client/scatter-gather.ts'
+import { JoinPacer } from '../../lib/cluster/topology/join-pacer.ts'
 import { Topology } from '../../lib/cluster/topology/topology.ts'
 import { SentRecords } from '../../lib/replication/grown-records.ts'
 import { plant } from '../support/plant.ts'
@@ -29,6 +30,17 @@ it('random departures find a list of keys that gives up before a lost machine is
   })
   const knobs = { departure: 'powerLoss', deploy: 'none', hasRegion: false } as const
   await expectFoundIn(seed => runDepartures(seed, { knobs }), /no call fails: the size/)
+})
+
+it('random departures find a newcomer that serves first although the stores are large', {
+  tags: ['long']
+}, async () => {
+  const { helloReceived } = JoinPacer.prototype
+  plant(JoinPacer.prototype, 'helloReceived', function (this: JoinPacer, peer, { isBusy }) {
+    helloReceived.call(this, peer, { isBusy, transferMs: 0 })
+  })
+  const knobs = { deploy: 'rolling', departure: 'crash', busy: true, transferMs: 8_000, hasRegion: false } as const
+  await expectFoundIn(seed => runDepartures(seed, { knobs }), /found no value|It found \d+ of|loses no value/)
 })
 
 it('random departures find a primary that sends a backup no new end of a list', { tags: ['long'] }, async () => {

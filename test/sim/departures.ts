@@ -6,10 +6,13 @@
  * No call fails, no key is missing, and each `add` and each push counts once. A second region hears of each change, and is heard. If
  * the members of a deploy leave, no call is slow and no stored key is loaded. While a member leaves, each read of its
  * keys finds the last write. That holds although the member has a short fault just when it gives its partitions up.
+ *
+ * A `rolling` deploy is paced only by `ready`, as on Kubernetes, and its members have stores that take seconds to send.
  */
 import type { Mesh } from '../../lib/api/mesh.ts'
 import type { Random } from '../../lib/base/ports/runtime.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
+import { replaceInTurn } from '../support/rolling-deploy.ts'
 import { keysOf, mesh, times, watch } from '../support/scenario.ts'
 import { Violation } from './checkers/checker.ts'
 import { type History, played, type Run } from './run.ts'
@@ -30,6 +33,11 @@ const ORIGIN_MS = 10
 const GRACEFUL_CALL_MS_MAX = 1_000
 /** The values of a killed member have backups again. */
 const COPIED_MS = 1_000
+const ROLLING_SHARE = 0.25
+/** With a low `transferRate`, a few megabytes take as long as gigabytes do with the default. */
+const ROLLING_BYTES_PER_S = 256 * 1024
+const BALLAST_KEYS = times(500, i => `ballast-${i}`)
+const ROLLING_MS_MAX = 120_000
 const FAR_MEMBERS = 2
 const FOLLOWED_KEYS = 4
 /** A silent contact is replaced by then. Steady changes must not keep an earlier one from being told again. */
@@ -50,7 +58,9 @@ export interface DepartureKnobs {
   /** The first member has no keys. */
   readonly hasClient: boolean
   /** The order in which a deploy replaces members. They leave or crash, and no member that stays has a fault. */
-  readonly deploy: 'none' | 'newFirst' | 'oldFirst' | 'together'
+  readonly deploy: 'none' | 'newFirst' | 'oldFirst' | 'together' | 'rolling'
+  /** In a rolling deploy, the time that a member needs to send its store. */
+  readonly transferMs: number
   /** So many members are replaced at once, if they leave. One member always runs. */
   readonly atOnce: number
   /** The members of a second region have contacts that depart. */
@@ -68,6 +78,7 @@ function declare(member: Mesh, origin: () => Promise<void>): void {
   // The handover alone must carry the last write to the next primary.
   member.cache('followed', { ttl: '1h', regions: false, backupAcks: 0 })
   member.cache('lists', { ttl: '1h', regions: false })
+  member.cache('ballast', { ttl: '1h', regions: false, near: false })
   member.cache('copied', { ttl: '1h', regions: 'copy' })
   member.cache('cleared', { ttl: '1h', staleWhileRevalidate: '1m', load: () => origin().then(() => 1) })
   member.cache('through', { ttl: '1h', writer: origin })
@@ -76,6 +87,7 @@ function declare(member: Mesh, origin: () => Promise<void>): void {
 
 const keptOf = (member: Mesh) => member.cache<number>('kept')
 const listsOf = (member: Mesh) => member.cache('lists')
+const ballastOf = (member: Mesh) => member.cache('ballast')
 const hitsOf = (member: Mesh) => member.counter('hits', { ttl: '1h', backupAcks: 1 })
 
 const CALLS: Readonly<Record<string, Call>> = {
@@ -124,7 +136,9 @@ class DepartureHistory implements History {
 
   constructor(seed: number, knobs: Partial<DepartureKnobs>) {
     this.#random = cluster(1, { seed }).random.fork('departures')
-    const deploy = knobs.deploy ?? (seed % 2 === 1 ? 'none' : this.#pick(['newFirst', 'oldFirst', 'together']))
+    const rolling = this.#random.fork('rolling')
+    const order = seed % 2 === 1 ? 'none' : this.#pick(['newFirst', 'oldFirst', 'together'])
+    const deploy = knobs.deploy ?? (order !== 'none' && rolling.float() < ROLLING_SHARE ? 'rolling' : order)
     this.#knobs = {
       members: 4 + this.#random.integer(3),
       departure: this.#pick(deploy === 'none' ? ['crash', 'powerLoss', 'hang', 'leave'] : ['crash', 'leave', 'leave']),
@@ -138,6 +152,7 @@ class DepartureHistory implements History {
       hasRegion: this.#pick([true, false, false]),
       leaveFault: this.#pick(['none', 'stall', 'lostLink', 'cut', 'cutAndLost']),
       busy: this.#random.fork('busy').float() < 0.5,
+      transferMs: 500 + rolling.integer(8_000),
       ...knobs
     }
     const { members, hasClient, hasRegion } = this.#knobs
@@ -153,6 +168,7 @@ class DepartureHistory implements History {
       start: member => declare(member, () => this.#t.sleep(ORIGIN_MS)),
       options: index => ({
         ...(index === 0 && hasClient && { weight: 0 }),
+        ...(deploy === 'rolling' && { transferRate: ROLLING_BYTES_PER_S }),
         ...(hasRegion && { region: index < near ? 'near' : 'far' })
       })
     })
@@ -171,6 +187,7 @@ class DepartureHistory implements History {
     if (this.#knobs.busy) await this.#becomeBusy()
     await t.until(keptOf(mesh(t, 0)).setMany(KEYS.map(key => [key, 1])))
     for (const key of LISTS) await t.until(listsOf(mesh(t, 0)).apply(key, 'RPUSH', FIRST_ITEM))
+    if (this.#isRolling) await t.until(this.#addBallast())
     await t.run('1s')
     const trouble = watch(
       t,
@@ -179,8 +196,10 @@ class DepartureHistory implements History {
     if (this.#knobs.deploy === 'none')
       void t.sleep(DEPARTS_AT_MS + this.#knobs.faultAfterMs).then(() => this.#disturb())
     const endMs = t.now + CALLS_END_MS
-    const isDeploying = (): boolean => trouble.state === 'pending' && t.now < endMs + DEPLOY_MS_MAX
-    for (; t.now < endMs || isDeploying(); await t.run(this.#random.integer(30))) this.#callAny()
+    const latestMs = endMs + (this.#isRolling ? ROLLING_MS_MAX : DEPLOY_MS_MAX)
+    const isDeploying = (): boolean => trouble.state === 'pending' && t.now < latestMs
+    const gapMsMax = this.#isRolling ? 150 : 30
+    for (; t.now < endMs || isDeploying(); await t.run(this.#random.integer(gapMsMax))) this.#callAny()
     if (this.#far.length > 0) await this.#expectRegionsInSync()
     await t.until(Promise.all([trouble.promise, ...this.#calls.map(({ ended }) => ended)]), '10s')
     if (this.#far.length > 0) await t.run(REGION_LAG_MS_MAX)
@@ -193,6 +212,18 @@ class DepartureHistory implements History {
     await this.#t.run(BECOME_BUSY_MS)
   }
 
+  get #isRolling(): boolean {
+    return this.#knobs.deploy === 'rolling'
+  }
+
+  /** Each value is stored twice. */
+  async #addBallast(): Promise<void> {
+    const { members, hasClient, transferMs } = this.#knobs
+    const totalBytes = ((members - Number(hasClient)) * ROLLING_BYTES_PER_S * transferMs) / 1_000 / 2
+    const value = new Uint8Array(totalBytes / BALLAST_KEYS.length)
+    await ballastOf(mesh(this.#t, 0)).setMany(BALLAST_KEYS.map(key => [key, value]))
+  }
+
   async #expectRegionsInSync(): Promise<void> {
     const t = this.#t
     for (const endMs = t.now + REGION_WATCH_MS; t.now < endMs; await t.run(100))
@@ -203,6 +234,8 @@ class DepartureHistory implements History {
 
   async #judge(): Promise<void> {
     const near = mesh(this.#t, this.#pick([...this.#callers]))
+    const lost = this.#isRolling ? BALLAST_KEYS.length - (await ballastOf(near).size()) : 0
+    if (lost > 0) this.#broke('a deploy loses no value', `${lost} of ${BALLAST_KEYS.length} are missing`)
     for (const [key, added] of this.#added) {
       const count = await hitsOf(near).get(key)
       if (count !== added) this.#broke('each add counts once', `${key} has ${count} of ${added}`)
@@ -221,6 +254,7 @@ class DepartureHistory implements History {
   async #deploy(): Promise<void> {
     const { members, hasClient, deploy, departure, atOnce } = this.#knobs
     const old = [...this.#callers].slice(hasClient ? 1 : 0)
+    if (this.#isRolling) return this.#deployRolling(old)
     const size = departure === 'leave' ? Math.min(atOnce, old.length - (deploy === 'newFirst' ? 0 : 1)) : 1
     while (old.length > 0) {
       const batch = old.splice(0, size)
@@ -229,6 +263,18 @@ class DepartureHistory implements History {
       if (deploy === 'together') await Promise.all([start(), stop()])
       else await (deploy === 'newFirst' ? start().then(stop) : stop().then(start))
     }
+  }
+
+  /** Two processes that exit at the same time lose values at any load, so those are replaced one by one. */
+  #deployRolling(old: readonly number[]): Promise<void> {
+    const { members, busy, atOnce } = this.#knobs
+    return replaceInTurn(this.#t, {
+      pairs: old.map(index => [index, members + index]),
+      surge: this.#isGraceful ? atOnce : 1,
+      cpu: busy ? 0.9 : 0,
+      serve: index => this.#callers.add(index),
+      stop: index => this.#stop(index)
+    })
   }
 
   async #start(index: number): Promise<void> {

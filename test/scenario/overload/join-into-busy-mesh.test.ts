@@ -109,6 +109,21 @@ describe('a newcomer serves first', () => {
     expect(await join(t)).toBe(false)
   })
 
+  it.each([
+    { transferRate: '8mb', weights: [1, 1, 1], servesFirst: true },
+    { transferRate: '4mb', weights: [1, 1, 1], servesFirst: false },
+    { transferRate: '6mb', weights: [1, 1, 1, 1, 1, 100], servesFirst: false }
+  ])('only if each member could send its store in 2.5 s: %o', async ({ transferRate, weights, servesFirst }) => {
+    const old = weights.map(weight => ({ weight }))
+    const { t } = await busyMesh({
+      seed: 1610,
+      old,
+      value: LARGE,
+      options: { transferRate, memory: '64mb' } as MemberOptions
+    })
+    expect(await join(t)).toBe(servesFirst)
+  })
+
   it('and does not wait until the members agree on the view', async () => {
     const { t } = await busyMesh({ seed: 1484 })
     t.restart(NEWCOMER)
@@ -157,12 +172,21 @@ describe('a newcomer that serves first', { tags: ['long'] }, () => {
     expect(await msUntilKeys(t, SECOND_NEWCOMER)).toBeLessThan(2_000)
   })
 
+  it('gets no copies in those 20 s', async () => {
+    const { t } = await busyMesh({ seed: 1611 })
+    await join(t)
+    await t.until(products(t, FIRST_OLD).setMany(KEYS.map(key => [key, 'changed'])))
+    await t.run('18s')
+    expect(mesh(t, NEWCOMER).stats().records).toBe(0)
+  })
+
   it('receives its copies slowly', async () => {
     const bytesAfterJoin = async (t: Cluster): Promise<number> => {
       const sent = (): number => mesh(t, FIRST_OLD).stats().transferBytesTotal
       const before = sent()
       t.restart(NEWCOMER)
-      await t.run('700ms')
+      while (sent() === before) await t.run(5)
+      await t.run('400ms')
       return sent() - before
     }
     const calm = await bytesAfterJoin((await meshBeforeJoin({ seed: 1493, value: LARGE })).t)

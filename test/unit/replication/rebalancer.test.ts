@@ -28,6 +28,7 @@ test.each([
       nextTable: () => fake({ ids: ['ready', 'silent'] })
     }),
     partitionAt: () => fake(),
+    copyPostponer: { copiesRequested: () => {} },
     allowsWeight: () => true
   })
   const onPrepared = vi.fn()
