@@ -75,8 +75,8 @@ async function play(namespace: Namespace, name: string, story: Story): Promise<b
   await traffic.stop()
   const lostWrites = await traffic.countLostWrites()
   const { requests, failures, staleReads } = traffic
-  for (const [message, same] of Map.groupBy(failures, failure => failure))
-    if (!message.includes(story.allowedFailure ?? '\0')) faults.push(`${same.length} times: ${message}`)
+  const unexpected = failures.filter(message => !story.allowedFailure || !message.includes(story.allowedFailure))
+  for (const [message, same] of Map.groupBy(unexpected, String)) faults.push(`${same.length} times: ${message}`)
   const hasPassed = faults.length + staleReads + lostWrites === 0
   const counts = `${requests} requests, ${failures.length} failed, ${staleReads} stale reads, ${lostWrites} lost writes`
   console.log(`${hasPassed ? 'passed' : 'FAILED'} ${name}: ${counts}, ${secondsSince(beganMs)} s`)
