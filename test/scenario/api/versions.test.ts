@@ -111,6 +111,20 @@ describe('with two versions of a cache', () => {
     expect(store.namespaces().filter(namespace => namespace.includes('products'))).toEqual(known)
   })
 
+  it('it also forgets a version that it knew only from a record', async () => {
+    const t = await formed(3, { seed: 1622, options: index => ({ tombstoneTtl: '10s', weight: index === 1 ? 0 : 1 }) })
+    const old = await deployed(t, 1)
+    await t.until(old.set('lamp', 'on', { ttl: '1m' }))
+    await deployed(t, 2)
+    t.restart(0)
+    await t.run('5s')
+    const known = () => t.partsOf(0).topology.versionsOf(namespaceOf('products', 2))
+    expect(known()).toContain(namespaceOf('products', 1))
+    await t.run('1m')
+    await deployed(t, 2)
+    expect(known()).toEqual([namespaceOf('products', 2)])
+  })
+
   it('a delete reaches a version that was forgotten, and is declared again', async () => {
     const t = await withLastingMember(833)
     for (const version of [1, 2, 3]) await deployed(t, version)
