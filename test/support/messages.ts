@@ -20,3 +20,11 @@ export function spyOnMessages(t: Cluster, index: number): SentMessage[] {
   }
   return sent
 }
+
+/** Drops these messages of a member that is about to crash. A cut would deliver them when it heals. */
+export function dropMessages(t: Cluster, index: number, isDropped: (sent: SentMessage) => boolean): void {
+  const { outbox } = (mesh(t, index) as LocalMember).modules
+  const { post } = outbox
+  outbox.post = (peer, call, message) =>
+    isDropped({ peer, message }) ? undefined : post.call(outbox, peer, call, message)
+}

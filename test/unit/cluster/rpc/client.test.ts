@@ -8,12 +8,12 @@ import { ManualClock } from './manual-clock.ts'
 import { ManualTransport } from './manual-transport.ts'
 import { READ } from './read-request.ts'
 
-function setup(lastReceivedAtMs = () => Number.NEGATIVE_INFINITY) {
+function setup(lastReceivedAtMs = () => Number.NEGATIVE_INFINITY, lastId = 0) {
   const clock = new ManualClock()
   const transport = new ManualTransport()
   const stats = new Stats()
   const outbox = new Outbox({ transport, clock, stats, meshClock: { now: () => 1 } })
-  const client = new RpcClient({ tracing: noTracing, clock, outbox, stats, lastReceivedAtMs })
+  const client = new RpcClient({ tracing: noTracing, clock, outbox, stats, lastReceivedAtMs }, lastId)
   outbox.open('peer', { type: 'waiting' })
   const ask = (terms: RpcOptions = { timeoutMs: 100 }) => client.request('peer', READ, terms)
   return { clock, transport, stats, outbox, client, ask }
@@ -40,6 +40,28 @@ it('a transfer reports its peer after each 2 s without an answer, and times out 
   expect(ends).toEqual([])
   clock.pass(1_000)
   expect(ends).toMatchObject([{ type: 'timeout' }])
+})
+
+it('call ids wrap around while older calls are open, and skip the id of notices', async () => {
+  const { clock, transport, client, ask } = setup(undefined, 2 ** 32 - 3)
+  const calls = [ask(), ask(), ask(), ask()]
+  clock.endTurn()
+  const ids = transport.taken
+    .flatMap(({ frame }) => frame.messages)
+    .flatMap(({ call, message }) => (message.type === READ.type ? [call] : []))
+  expect(ids).toEqual([2 ** 32 - 2, 2 ** 32 - 1, 1, 2])
+  client.reply('peer', 1, { type: 'absent' })
+  client.reply('peer', 2 ** 32 - 1, { type: 'notPrimary' })
+  const later = ask()
+  client.reply('peer', 3, { type: 'absent' })
+  clock.pass(10_000)
+  expect(await Promise.all([...calls, later].map(end))).toEqual([
+    'timeout sent',
+    'notPrimary',
+    'absent',
+    'timeout sent',
+    'absent'
+  ])
 })
 
 describe('a call', () => {
