@@ -6,7 +6,7 @@ import { withSeeds } from '../support/seeds.ts'
 import { Excuses } from './excuses.ts'
 import { expectFoundIn } from './planted.ts'
 import { replayCommand } from './replay.ts'
-import { isExcused, runSplits } from './splits.ts'
+import { type Exposure, isExcused, runSplits } from './splits.ts'
 
 withSeeds('splits between replicas lose no value, and bring no old one back', { from: 1, count: 4 }, async seed => {
   expect((await runSplits(seed)).violation, replayCommand(seed, 'splits')).toBeUndefined()
@@ -29,9 +29,12 @@ it('random splits find a waitForBackups that waits for changes that a backup doe
   await expectFoundIn(runSplits, /a quiet mesh is healthy/)
 })
 
-const SHORT_SPLIT = { longSplits: false, newSides: false }
-const LONG_SPLIT = { longSplits: true, newSides: true }
 const EARLY_WRITE = { splitAgeMs: 59_000, isAtNewcomer: false, hasReplaced: false }
+const EVERY_FAULT = { hasLostHolder: true, hasMetNewSides: true, hasMetForgottenRemoval: true }
+
+function excuses(value: number | undefined, cache: string, exposure: Exposure): boolean {
+  return isExcused(value, { cache, exposure }, new Excuses())
+}
 
 it.each([
   ['early in the split', {}, false],
@@ -39,18 +42,18 @@ it.each([
   ['at a newcomer', { isAtNewcomer: true }, true],
   ['at a newcomer that had the old value', { isAtNewcomer: true, hasReplaced: true }, false]
 ])('an old value is judged by how its expired successor was written: %s', (_, write, expected) => {
-  const key = { cache: 'two', shortLived: { ...EARLY_WRITE, ...write } }
-  expect(isExcused(7, key, LONG_SPLIT, new Excuses())).toBe(expected)
+  expect(excuses(7, 'two', { ...EVERY_FAULT, shortLived: { ...EARLY_WRITE, ...write } })).toBe(expected)
 })
 
-it('any other old value is excused only if it has no backup, and members have changed sides', () => {
-  expect(isExcused(7, { cache: 'none' }, LONG_SPLIT, new Excuses())).toBe(true)
-  expect(isExcused(7, { cache: 'none' }, { ...LONG_SPLIT, newSides: false }, new Excuses())).toBe(false)
-  expect(isExcused(7, { cache: 'one' }, LONG_SPLIT, new Excuses())).toBe(false)
+it('any other old value is excused only if it has no backup, and members have changed sides since its change', () => {
+  expect(excuses(7, 'none', { hasMetNewSides: true })).toBe(true)
+  expect(excuses(7, 'none', { ...EVERY_FAULT, hasMetNewSides: false })).toBe(false)
+  expect(excuses(7, 'one', EVERY_FAULT)).toBe(false)
 })
 
-it('a lost value is excused only if it has no backup, or the split has outlasted tombstones', () => {
-  expect(isExcused(undefined, { cache: 'none' }, SHORT_SPLIT, new Excuses())).toBe(true)
-  expect(isExcused(undefined, { cache: 'one' }, LONG_SPLIT, new Excuses())).toBe(true)
-  expect(isExcused(undefined, { cache: 'one' }, { ...SHORT_SPLIT, newSides: true }, new Excuses())).toBe(false)
+it('a lost value is excused only if it has lost its only holder, or a later removal was forgotten', () => {
+  expect(excuses(undefined, 'none', { hasLostHolder: true })).toBe(true)
+  expect(excuses(undefined, 'one', { hasMetForgottenRemoval: true })).toBe(true)
+  expect(excuses(undefined, 'none', { hasMetNewSides: true })).toBe(false)
+  expect(excuses(undefined, 'one', { ...EVERY_FAULT, hasMetForgottenRemoval: false })).toBe(false)
 })
