@@ -21,7 +21,7 @@ export class ResultQueue {
   /** True from the first queued result until the queue has drained. */
   isActive = false
   readonly #clock: Clock
-  readonly #workload: Pick<WorkloadMonitor, 'hasBacklog'>
+  readonly #workload: Pick<WorkloadMonitor, 'queuedResults'>
   readonly #turnMs: number
   /** The callers whose results are ready, oldest first. */
   readonly #waiting: (() => void)[] = []
@@ -31,7 +31,7 @@ export class ResultQueue {
   /** It grows while callers are cheap, so that a long queue does not need a step for each. */
   #resultsPerStep = 1
 
-  constructor(clock: Clock, workload: Pick<WorkloadMonitor, 'hasBacklog'>, turnMs: number) {
+  constructor(clock: Clock, workload: Pick<WorkloadMonitor, 'queuedResults'>, turnMs: number) {
     this.#clock = clock
     this.#workload = workload
     this.#turnMs = turnMs
@@ -90,7 +90,7 @@ export class ResultQueue {
     const { length } = this.#waiting
     this.#step = undefined
     this.#resultsPerStep = length > 0 && this.#hasTimeLeft ? Math.min(2 * this.#resultsPerStep, length) : 1
-    this.#workload.hasBacklog = length > 0
+    this.#workload.queuedResults = length
     if (length > 0) this.#scheduleTurn()
     else this.isActive = false
   }

@@ -37,9 +37,6 @@ const LARGE_REPLIES_BYTES_MAX = 32 * 1024 ** 2
 const LARGE_REPLY_BYTES = LARGE_REPLIES_BYTES_MAX / WRITES_MAX
 const SWEEP_EVERY_MS = 10_000
 
-/** Stands for the record of a cleared write that another member has reported. No change has the position 0. */
-const CLEARED = { namespace: '', key: '', position: 0 } as const
-
 const EXPIRED = { type: 'writeExpired' } as const
 
 /** The record that a write has changed, and the position of the change. */
@@ -57,7 +54,9 @@ interface SentRecord extends Omit<WrittenRecord, 'position'> {
 interface LogEntry {
   reply: ChangeResult
   readonly id: WriteId
-  readonly record: WrittenRecord
+  readonly partition: number
+  /** Undefined if another member has reported that a clear has removed the record. */
+  readonly record: WrittenRecord | undefined
   /** The highest position of this entry and all earlier ones. It lets a search for the latest writes stop early. */
   readonly positionMax: number
   /** The entries of a partition form a doubly linked list. */
@@ -99,17 +98,21 @@ export class DedupTable {
   }
 
   remember(id: WriteId, reply: ChangeResult, nowMs: number, record: WrittenRecord): void {
+    this.#add(id, reply, nowMs, record.partition, record)
+  }
+
+  #add(id: WriteId, reply: ChangeResult, nowMs: number, partition: number, record?: WrittenRecord): void {
     const { instanceId, number, openFrom, untilMs } = id
     if (nowMs - this.#sweptMs >= SWEEP_EVERY_MS) this.#sweep(nowMs)
     const caller = this.#callerOf(instanceId)
     this.#dropBelow(caller, openFrom)
     if (this.#size >= WRITES_MAX) this.#dropOldest(this.#largestCaller())
     this.#drop(caller, number)
-    const earlier = this.#latest[record.partition]
-    const positionMax = Math.max(record.position, earlier?.positionMax ?? 0)
-    const entry = { reply, id, record, positionMax, earlier, later: undefined }
+    const earlier = this.#latest[partition]
+    const positionMax = Math.max(record?.position ?? 0, earlier?.positionMax ?? 0)
+    const entry = { reply, id, partition, record, positionMax, earlier, later: undefined }
     if (earlier !== undefined) earlier.later = entry
-    this.#latest[record.partition] = entry
+    this.#latest[partition] = entry
     caller.replies.set(number, entry)
     this.#size++
     caller.lastDeadlineMs = Math.max(caller.lastDeadlineMs, untilMs)
@@ -166,7 +169,7 @@ export class DedupTable {
     let bytes = 0
     for (let entry = this.#latest[partition]; entry !== undefined && entry.positionMax > after; entry = entry.earlier) {
       const { id, reply, record } = entry
-      if (record.position <= after || record.key !== key || record.namespace !== namespace) continue
+      if (record?.key !== key || record.position <= after || record.namespace !== namespace) continue
       if (!hasChangedKey(reply)) continue
       if (found.length >= countMax) break
       const length = bytesIn(reply)
@@ -187,7 +190,7 @@ export class DedupTable {
       for (let entry = this.#latest[partition]; entry !== undefined; entry = entry.earlier) {
         const { id, reply, record } = entry
         if (!hasChangedKey(reply) || reply.type === 'touched') continue
-        if (record.position !== CLEARED.position && !isCleared(record, reply.stamp)) continue
+        if (record !== undefined && !isCleared(record, reply.stamp)) continue
         found.push({
           partition,
           write: { id, reply: bytesIn(reply) > LARGE_REPLY_BYTES ? withoutBytes(reply) : reply }
@@ -198,14 +201,14 @@ export class DedupTable {
 
   /** A write that is known already keeps its record, with which it is replicated to the backups. */
   rememberCleared({ partition, write }: ClearedWrite, nowMs: number): void {
-    if (partition >= PARTITIONS || this.replyTo(write.id, nowMs) !== undefined) return
-    this.rememberReplicated(write, nowMs, { ...CLEARED, partition }, CLEARED.position)
+    const isNew = partition < PARTITIONS && this.replyTo(write.id, nowMs) === undefined
+    if (isNew) this.#add(write.id, ownReply(write.reply), nowMs, partition)
   }
 
   /** Forgets the writes after this position. The log was truncated there, so their retries must be applied again. */
   cut(partition: number, position: number): void {
     for (let entry = this.#latest[partition]; entry !== undefined; entry = entry.earlier)
-      if (entry.record.position > position) this.#drop(this.#callerOf(entry.id.instanceId), entry.id.number)
+      if ((entry.record?.position ?? 0) > position) this.#drop(this.#callerOf(entry.id.instanceId), entry.id.number)
   }
 
   /** The lowest number that each caller may still send. All lower ones are closed. */
@@ -251,10 +254,10 @@ export class DedupTable {
     caller.replies.delete(number)
     this.#size--
     if (bytesIn(entry.reply) > LARGE_REPLY_BYTES) this.#dropLarge(entry)
-    const { earlier, later, record } = entry
+    const { earlier, later, partition } = entry
     if (earlier !== undefined) earlier.later = later
     if (later !== undefined) later.earlier = earlier
-    else this.#latest[record.partition] = earlier
+    else this.#latest[partition] = earlier
     // A dropped entry in the old generation would keep all later ones alive.
     entry.later = undefined
   }

@@ -13,8 +13,8 @@ function setUp() {
   clock.defer = run => void deferred.push(run)
   const backlog: boolean[] = []
   const workload = {
-    set hasBacklog(hasBacklog: boolean) {
-      backlog.push(hasBacklog)
+    set queuedResults(count: number) {
+      backlog.push(count > 0)
     }
   }
   const queue = new ResultQueue(clock, workload, TURN_MS)
@@ -105,6 +105,6 @@ it('keeps at most 4,096 results beyond the next turn', async () => {
 it('delivers results while the timers of an application are faked', async () => {
   vi.useFakeTimers()
   onTestFinished(() => void vi.useRealTimers())
-  const queue = new ResultQueue(nodeClock(), { hasBacklog: false }, TURN_MS)
+  const queue = new ResultQueue(nodeClock(), { queuedResults: 0 }, TURN_MS)
   expect(await queue.add(Promise.resolve('row'))).toBe('row')
 })

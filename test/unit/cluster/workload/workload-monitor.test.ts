@@ -116,7 +116,7 @@ describe('a process is busy', () => {
   it('while results queue, although its turns are short', () => {
     const { clock, monitor, block } = setUp()
     block(2, 500)
-    monitor.hasBacklog = true
+    monitor.queuedResults = 1
     clock.pass(20_000)
     expect(monitor.isBusy).toBe(true)
   })
