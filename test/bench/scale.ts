@@ -1,6 +1,6 @@
 /**
  * `npm run bench -- scale` shows what each member of a large mesh does for a crash, a join and a deploy, and whether callers
- * notice. The members run in the simulator (`../sim/large-mesh.ts`). The exit code is 1 if a read fails or calls the origin.
+ * notice. The members run in the simulator (`../support/large-mesh.ts`). The exit code is 1 if a read fails or calls the origin.
  *
  *     npm run bench -- scale                   10, 30 and 100 members, some minutes
  *     npm run bench -- scale --members 300
@@ -9,8 +9,8 @@
  * and the tables that simulated members share.
  */
 
-import { EVENTS, type EventName, LargeMesh } from '../sim/large-mesh.ts'
 import { commandLine, numberOption } from '../support/command-line.ts'
+import { EVENTS, type EventName, LargeMesh } from '../support/large-mesh.ts'
 import { checkLimit, reportLimits } from './bounds.ts'
 import { printLine } from './report.ts'
 

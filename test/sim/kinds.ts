@@ -1,15 +1,15 @@
 /** The kinds of histories other than the default one, by their option of `npm run sim`. */
 
-import { runDepartures } from './departures.ts'
-import { runDeploys } from './deploys.ts'
-import { runFull } from './full.ts'
-import { runLeases } from './leases.ts'
-import { runOverlaps } from './overlaps.ts'
-import { runRegions } from './regions.ts'
-import { runRestarts } from './restarts.ts'
-import { runShutdowns } from './shutdowns.ts'
-import { runSplits } from './splits.ts'
-import { runStalls } from './stalls.ts'
+import { runDepartures } from './departures/departures.ts'
+import { runDeploys } from './deploys/deploys.ts'
+import { runFull } from './full/full.ts'
+import { runLeases } from './leases/leases.ts'
+import { runOverlaps } from './overlaps/overlaps.ts'
+import { runRegions } from './regions/regions.ts'
+import { runRestarts } from './restarts/restarts.ts'
+import { runShutdowns } from './shutdowns/shutdowns.ts'
+import { runSplits } from './splits/splits.ts'
+import { runStalls } from './stalls/stalls.ts'
 
 export const HISTORIES = {
   restarts: runRestarts,

@@ -6,7 +6,7 @@
 import { expect } from 'vitest'
 import { seededRandom } from '../../../lib/sim/world.ts'
 import { type Cluster, cluster } from '../../../lib/testing.ts'
-import { Starvation } from '../../sim/starvation.ts'
+import { Starvation } from '../../sim/faults/starvation.ts'
 import { mesh, orOurError, times } from '../../support/scenario.ts'
 
 const SIZE = 5

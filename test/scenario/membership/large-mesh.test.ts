@@ -1,6 +1,6 @@
 /** The events of `npm run bench -- scale`, with as many members as a test can afford. */
 import { expect, it } from 'vitest'
-import { EVENTS, type EventName, LargeMesh } from '../../sim/large-mesh.ts'
+import { EVENTS, type EventName, LargeMesh } from '../../support/large-mesh.ts'
 
 const MEMBERS = 18
 

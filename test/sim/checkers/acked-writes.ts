@@ -1,5 +1,5 @@
+import { SHORT_TOMBSTONE_MS } from '../default/trouble.ts'
 import type { Knobs } from '../knobs.ts'
-import { SHORT_TOMBSTONE_MS } from '../trouble.ts'
 import { confirmedBackups, Deletes, isInSyncAgain, isWrite, nameOf } from './changes.ts'
 import { type Checker, type ClientCall, type MeshHistory, Violation } from './checker.ts'
 import { Newcomers } from './newcomers.ts'

@@ -1,6 +1,6 @@
-import { GAVE_UP } from '../calls.ts'
+import { GAVE_UP } from '../default/calls.ts'
+import type { Paths } from '../default/paths.ts'
 import type { Knobs } from '../knobs.ts'
-import type { Paths } from '../paths.ts'
 import { isRead } from './changes.ts'
 import { type Checker, type ClientCall, Violation } from './checker.ts'
 

@@ -1,6 +1,6 @@
+import { IN_SYNC_AFTER_MS } from '../default/losses.ts'
+import { SHORT_TOMBSTONE_MS } from '../default/trouble.ts'
 import type { Knobs } from '../knobs.ts'
-import { IN_SYNC_AFTER_MS } from '../losses.ts'
-import { SHORT_TOMBSTONE_MS } from '../trouble.ts'
 import { confirmedBackups, isDelete, isWrite, nameOf } from './changes.ts'
 import { type Checker, type ClientCall, type MeshHistory, Violation } from './checker.ts'
 

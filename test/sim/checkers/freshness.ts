@@ -1,5 +1,5 @@
+import type { Limitations } from '../default/limitations.ts'
 import type { Knobs } from '../knobs.ts'
-import type { Limitations } from '../limitations.ts'
 import { confirmedBackups } from './changes.ts'
 import { type Checker, type ClientCall, type MeshHistory, READ_LEASE_MS, Violation } from './checker.ts'
 

@@ -1,6 +1,6 @@
+import type { Limitations } from '../default/limitations.ts'
+import type { Paths } from '../default/paths.ts'
 import type { Knobs } from '../knobs.ts'
-import type { Limitations } from '../limitations.ts'
-import type { Paths } from '../paths.ts'
 import { isRead } from './changes.ts'
 import { type Checker, type MeshHistory, type OriginCall, type SettledState, Violation } from './checker.ts'
 

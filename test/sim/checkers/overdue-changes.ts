@@ -4,7 +4,7 @@
  */
 import { isMeshError } from '../../../lib/base/errors.ts'
 import type { Excuses } from '../excuses.ts'
-import type { EndedCall } from '../lease-calls.ts'
+import type { EndedCall } from '../leases/lease-calls.ts'
 
 /** The deadline of a change is 5 s, and its primary gives up a little earlier. */
 const DEADLINE_MS = 4_500

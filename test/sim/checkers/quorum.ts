@@ -1,9 +1,10 @@
 /** The promises of a quorum: which side of a split serves, and that a whole mesh does (membership.md M11, M12). */
+
+import type { Losses } from '../default/losses.ts'
+import type { Paths } from '../default/paths.ts'
 import type { Excuses } from '../excuses.ts'
+import type { WitnessFaults } from '../faults/witness-faults.ts'
 import { type Knobs, majorityOf } from '../knobs.ts'
-import type { Losses } from '../losses.ts'
-import type { Paths } from '../paths.ts'
-import type { WitnessFaults } from '../witness-faults.ts'
 import { isRead } from './changes.ts'
 import { type Checker, type ClientCall, type OriginCall, Violation } from './checker.ts'
 

@@ -1,5 +1,5 @@
+import type { Limitations } from '../default/limitations.ts'
 import type { Knobs } from '../knobs.ts'
-import type { Limitations } from '../limitations.ts'
 import { isInSyncAgain, isWrite, nameOf } from './changes.ts'
 import { type Checker, type ClientCall, type MeshHistory, Violation } from './checker.ts'
 import { Newcomers } from './newcomers.ts'

@@ -1,7 +1,7 @@
 import type { StoredRecord } from '../../../lib/store/record.ts'
 import type { Store } from '../../../lib/store/store.ts'
-import type { Limitations } from '../limitations.ts'
-import type { StoreWatcher } from '../watch.ts'
+import type { Limitations } from '../default/limitations.ts'
+import type { StoreWatcher } from '../default/watch.ts'
 import { isWrite } from './changes.ts'
 import { type Checker, type MeshHistory, Violation } from './checker.ts'
 
