@@ -4,14 +4,19 @@ on:
   push:
     branches: [main]
   pull_request:
-  # A release runs these tests on its tag.
+  # The nightly run and a release call this workflow.
   workflow_call:
+    inputs:
+      all-partitions:
+        description: Runs the simulated meshes with all 4,096 partitions.
+        type: boolean
+        default: false
 
 permissions:
   contents: read
 
 concurrency:
-  group: ci-${{ github.ref }}
+  group: ci-${{ github.ref }}-${{ inputs.all-partitions }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
@@ -31,4 +36,4 @@ jobs:
           persist-credentials: false
       - name: Let git read the checkout, which belongs to the runner's user
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run
+      - run: .ci/run ${{ inputs.all-partitions && '--all-partitions' || '' }}

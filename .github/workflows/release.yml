@@ -13,6 +13,8 @@ concurrency: release
 jobs:
   ci:
     uses: ./.github/workflows/ci.yml
+    with:
+      all-partitions: true
 
   # The build runs the code of hundreds of packages, so this job has no right to publish.
   pack:

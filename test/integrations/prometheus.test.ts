@@ -199,7 +199,7 @@ it('lets the application reset its registry', async () => {
 
 it.each([false, true])(
   'counts nothing twice in the sum of two workers, with all: %s',
-  { tags: ['long'] },
+  { tags: ['all-partitions'] },
   async all => {
     const t = cluster(2, { seed: 1 })
     await t.run('8s')

@@ -11,7 +11,7 @@ import { buildTable, type Placed } from '../../lib/cluster/placement/partition-t
 
 const SETS = 100
 
-it('gives none of 2 to 32 equal members more than 1.35 of its share', { tags: ['long'] }, () => {
+it('gives none of 2 to 32 equal members more than 1.35 of its share', { tags: ['long', 'all-partitions'] }, () => {
   const peaks = Array.from({ length: SETS }, (_, set) => {
     const random = (name: string) => hash32(`${set} ${name}`, saltOf('sets of members'))
     const members = Array.from({ length: 2 + (random('size') % 31) }, (_, i) => {
@@ -25,7 +25,7 @@ it('gives none of 2 to 32 equal members more than 1.35 of its share', { tags: ['
 })
 
 it('gives members of weight 1, 2 and 4 shares that differ from their weights by at most 10 %', {
-  tags: ['long']
+  tags: ['all-partitions']
 }, () => {
   const weights = [1, 2, 4]
   const sets = Array.from({ length: SETS }, (_, set) =>

@@ -1,7 +1,8 @@
 /**
- * A few histories of each kind with the 4,096 partitions that users get. The other files of this folder run with 256.
+ * A few histories of each kind with the 4,096 partitions that users get. The other tests of the simulator run with 256.
  *
  * @module-tag long
+ * @module-tag all-partitions
  */
 import { expect, it } from 'vitest'
 import { PARTITIONS } from '../../lib/cluster/placement/hash.ts'

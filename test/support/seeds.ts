@@ -1,4 +1,4 @@
-/** Random histories: all of them in `npm run test:all`, and the first one in `npm test`, unless it `isLong` too. */
+/** Random histories: all of them in CI, and the first one in `npm test`, unless it `isLong` too. */
 import { it } from 'vitest'
 
 export function withSeeds(

@@ -896,7 +896,7 @@ it('a crash loop does not move the clock further and further ahead', async () =>
   expect(leadMs() - beforeMs).toBeLessThan(23_000)
 })
 
-it('two members with the same files share the keys, and agree', { tags: ['long'] }, async () => {
+it('two members with the same files share the keys, and agree', { tags: ['all-partitions'] }, async () => {
   const t = await onDisks(2, 9415)
   await write(t, 'value')
   await t.run('2s')

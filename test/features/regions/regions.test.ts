@@ -746,7 +746,10 @@ describe('a region that asks another one', () => {
     return { t, replica, read, change }
   }
 
-  it('loads no old row from a replica of the database that lags behind', { tags: ['long'] }, async () => {
+  // With fewer partitions, some of these deletes share one, and the later ones take a round trip longer to arrive.
+  it('loads no old row from a replica of the database that lags behind', {
+    tags: ['long', 'all-partitions']
+  }, async () => {
     const { t, replica, read, change } = await withReplica(12)
     await read(3)
     change(2)

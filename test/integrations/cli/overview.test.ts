@@ -4,7 +4,7 @@ import { overviewOf, type Snapshot } from '../../../lib/integrations/cli/overvie
 import { answerOf } from '../../../lib/integrations/cli/top.ts'
 import { memberOf, reportOf } from '../dashboard/fake-mesh.ts'
 
-it('compares the metrics of each member with its first ones', { tags: ['long'] }, async () => {
+it('compares the metrics of each member with its first ones', { tags: ['all-partitions'] }, async () => {
   await using mesh = await createMesh({ name: 'overview of the unit test', listen: false })
   const cache = mesh.cache('products', { ttl: '1h', load: (key: string) => key.toUpperCase() })
   const members = [memberOf(7, { id: mesh.id }), memberOf(7, { id: 'silent' })]

@@ -1,6 +1,5 @@
-/** A short `npm run fuzz` with a fixed seed, and planted bugs that the fuzzer must find. */
+/** A short `npm run fuzz` with a fixed seed, and planted bugs that the fuzzer must find. The long one runs at night. */
 
-import { execFileSync } from 'node:child_process'
 import { afterEach, describe, expect, it, vi } from 'vitest'
 import { FrameReader } from '../../../lib/adapters/libp2p/frame-stream.ts'
 import { zlibCompressor } from '../../../lib/adapters/zlib.ts'
@@ -24,12 +23,6 @@ describe('hostile inputs', () => {
     const { accepted, refused } = await expectNoFailure(campaign, 'vitest', 10_000)
     // A decoder is tested only if it gets both valid and invalid inputs. With another seed, a small campaign may have none.
     expect(Math.min(accepted, refused)).toBeGreaterThan((accepted + refused) / 50)
-  })
-
-  /** Each commit has new inputs, and a second run of a commit has the same ones. */
-  it.each(CAMPAIGNS)('cause no failure in the long campaign "$name"', { tags: ['long'] }, async campaign => {
-    const commit = execFileSync('git', ['rev-parse', '--short', 'HEAD'], { encoding: 'utf8' }).trim()
-    await expectNoFailure(campaign, commit, 100_000)
   })
 
   it('have the same results with the same seed, and differ with another seed', { tags: ['long'] }, async () => {

@@ -85,7 +85,9 @@ it('many listings at once ask for a few pages at a time', async () => {
   expect(most).toBe(4)
 })
 
-it('a member refuses more than 1,024 listings at once, and takes new ones after them', { tags: ['long'] }, async () => {
+it('a member refuses more than 1,024 listings at once, and takes new ones after them', {
+  tags: ['all-partitions']
+}, async () => {
   const t = await formed(1, { seed: 8_511, start: member => member.cache('products', { ttl: '1h' }) })
   const scanEnd = () => products(t, 0).scan(4_095)
   const results = await t.until(Promise.allSettled(times(1_025, scanEnd)))

@@ -20,7 +20,9 @@ async function untilSyncing(t: Cluster, index: number): Promise<void> {
   }
 }
 
-it('a newcomer answers reads before it has taken its other partitions', { tags: ['long'] }, async () => {
+it('a newcomer answers reads before it has taken its other partitions', {
+  tags: ['long', 'all-partitions']
+}, async () => {
   const t = await withProducts(3, 9_100, {}, SLOW)
   const keys = keysOf(t, 2, 20)
   await t.until(products(t, 0).setMany(keys.map(key => [key, key])))
@@ -249,7 +251,9 @@ it('two newcomers fetch the rest from the last member, which has left before all
   expect(await t.until(products(t, 1).getMany(keys))).toEqual(keys)
 })
 
-it('the slices share one epoch, so later questions about them share a message', { tags: ['long'] }, async () => {
+it('the slices share one epoch, so later questions about them share a message', {
+  tags: ['all-partitions']
+}, async () => {
   const t = await withProducts(3, 9_104, {}, SLOW)
   await t.until(mesh(t, 2).leave())
   await t.run('3s')
@@ -260,7 +264,9 @@ it('the slices share one epoch, so later questions about them share a message', 
   expect(new Set(take.mock.calls.map(([epoch]) => epoch.stamp)).size).toBe(1)
 })
 
-it('a later slice gets a higher epoch if another member has begun one meanwhile', { tags: ['long'] }, async () => {
+it('a later slice gets a higher epoch if another member has begun one meanwhile', {
+  tags: ['long', 'all-partitions']
+}, async () => {
   const t = await withProducts(3, 9_109, {}, SLOW)
   await t.until(mesh(t, 2).leave())
   await t.run('3s')

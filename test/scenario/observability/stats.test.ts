@@ -37,7 +37,7 @@ it('loads, writes, deletes and records are counted at the member where they happ
   expect(t.meshes.reduce((sum, member) => sum + member.stats().records, 0)).toBe(6)
 })
 
-it('the metrics of all members add up, and no load is left running', { tags: ['long'] }, async () => {
+it('the metrics of all members add up, and no load is left running', { tags: ['long', 'all-partitions'] }, async () => {
   const t: Cluster = await withProducts(4, 902, { load: (id: string) => t.sleep('20ms').then(() => id) })
   await t.until(Promise.all(times(400, i => products(t, i % 4).get(`k${i % 97}`))))
   await t.run('100ms')

@@ -73,7 +73,7 @@ async function renderPages(t: Cluster, index: number, msPerPage: number, untilMs
 
 it.each([50, 120, 300])(
   'one in a hundred at most does so if all members render pages of %s ms',
-  { tags: ['long'] },
+  { tags: ['long', 'all-partitions'] },
   async msPerPage => {
     const { t, loads } = await meshWithCachedKeys(8480)
     const untilMs = t.now + 10_000

@@ -26,7 +26,7 @@ async function filled(seed: number, transferRate: `${number}kb`): Promise<Cluste
   return t
 }
 
-it('a newcomer has the records before it has the partitions', { tags: ['long'] }, async () => {
+it('a newcomer has the records before it has the partitions', { tags: ['long', 'all-partitions'] }, async () => {
   const t = await filled(9600, '32000kb')
   t.restart(2)
   const moved = watch(t, new Promise<Rebalanced>(resolve => mesh(t, 2).on('rebalanced', resolve)))
@@ -57,7 +57,7 @@ it('a newcomer that is blocked while it takes its partitions causes no call of t
 })
 
 it('the previous primaries answer for a blocked newcomer, until it has asked them for the partition', {
-  tags: ['long']
+  tags: ['long', 'all-partitions']
 }, async () => {
   const t = await withProducts(3, 9612)
   t.crash(2)
@@ -101,7 +101,7 @@ it('a previous primary does not answer for a blocked member that was on the othe
 })
 
 it('a newcomer that waits for a busy member before it takes each partition causes no call of the origin', {
-  tags: ['long']
+  tags: ['long', 'all-partitions']
 }, async () => {
   const load = vi.fn((key: string) => `row ${key}`)
   const t = await withProducts(3, 9611, { load })
@@ -154,7 +154,9 @@ it('a newcomer that loses its link to the only holder begins no counter anew', a
   expect(await errorOf(t, add(1))).toMatchObject({ code: 'ERR_MESH_UNAVAILABLE' })
 })
 
-it('a newcomer answers its callers while it still waits for records', { tags: ['long'] }, async () => {
+it('a newcomer answers its callers while it still waits for records', {
+  tags: ['long', 'all-partitions']
+}, async () => {
   const t = await filled(9601, '64kb')
   t.restart(2)
   await t.run('2s')
@@ -230,7 +232,7 @@ it('a member that leaves warns if its deadline was too short', async () => {
 
 it.each([1, 2, 3])(
   'newcomers get all values if the deadline of the others allows only one copy of each, seed %d',
-  { tags: ['long'] },
+  { tags: ['long', 'all-partitions'] },
   async seed => {
     const old = times(3, i => i)
     const fresh = times(3, i => 3 + i)
@@ -249,7 +251,7 @@ it.each([1, 2, 3])(
 )
 
 it('a rolling deploy keeps all values if each member resigns before its successor has all copies', {
-  tags: ['long']
+  tags: ['long', 'all-partitions']
 }, async () => {
   const t = await withProducts(6, 1, {}, { newIds: true, options: { transferRate: '64kb' } })
   for (const index of [3, 4, 5]) t.crash(index)

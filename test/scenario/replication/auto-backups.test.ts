@@ -124,7 +124,7 @@ describe('loaded values', () => {
   })
 })
 
-it('a flood of loads removes no backup of a session or a lock', { tags: ['long'] }, async () => {
+it('a flood of loads removes no backup of a session or a lock', { tags: ['long', 'all-partitions'] }, async () => {
   const { t, readAll } = await startMesh(13_207, {}, { options: CROWDED })
   // In the first 30 s after a new table, primaries do not evict for a backup that is full (`BackupPressure`).
   await t.run('30s')

@@ -33,7 +33,7 @@ function keysOfOnePartition(keys: readonly string[]): [string, string] {
 }
 
 it('a write with `backupAcks: 1` waits for the first backup, which is the next primary', {
-  tags: ['long']
+  tags: ['long', 'all-partitions']
 }, async () => {
   const { t, keys } = await meshWithOldValues(820)
   const key = keys[0] as string
@@ -52,7 +52,9 @@ it('a write with `backupAcks: 1` waits for the first backup, which is the next p
   expect([...values]).toEqual(['new'])
 })
 
-it('a write fails and names the first backup if only the primary cannot reach it', { tags: ['long'] }, async () => {
+it('a write fails and names the first backup if only the primary cannot reach it', {
+  tags: ['long', 'all-partitions']
+}, async () => {
   const { t, keys } = await meshWithOldValues(821)
   t.cut([0], [1])
   t.disconnect(0, 1)
@@ -62,13 +64,17 @@ it('a write fails and names the first backup if only the primary cannot reach it
   expect(error).toMatchObject({ code: 'ERR_MESH_BACKUPS', written: true, acked: 0, wanted: 1, missing: ['member-1'] })
 })
 
-it('a write stops waiting for the first backup when that one is suspected', { tags: ['long'] }, async () => {
+it('a write stops waiting for the first backup when that one is suspected', {
+  tags: ['long', 'all-partitions']
+}, async () => {
   const { t, keys } = await meshWithOldValues(822)
   t.pause(1)
   await t.until(products(t, 3).set(keys[0] as string, 'new', { backupAcks: 1 }), '3s')
 })
 
-it('a later write does not hide that the backup missed an earlier one', { tags: ['long'] }, async () => {
+it('a later write does not hide that the backup missed an earlier one', {
+  tags: ['long', 'all-partitions']
+}, async () => {
   const { t, keys } = await meshWithOldValues(850)
   const [first, second] = keysOfOnePartition(keys)
   t.cut([0], [1])

@@ -170,12 +170,16 @@ it.each([
     options: (i: number) => ({ memory: 9e5 + i * 1e5 })
   },
   { what: 'three backups', size: 4, backups: 3, options: () => ({}) }
-])('a full cache costs the sessions no backup, with $what', { tags: ['long'] }, async ({ size, backups, options }) => {
-  const t = await overfilled(size, backups, options)
-  const records = t.meshes.reduce((sum, member) => sum + member.cache('sessions', { ttl: '1h' }).stats().records, 0)
-  expect(records).toBe(2 * SESSIONS.length)
-  expect(await t.until(products(t, 0).size())).toBeGreaterThan(350)
-})
+])(
+  'a full cache costs the sessions no backup, with $what',
+  { tags: ['long', 'all-partitions'] },
+  async ({ size, backups, options }) => {
+    const t = await overfilled(size, backups, options)
+    const records = t.meshes.reduce((sum, member) => sum + member.cache('sessions', { ttl: '1h' }).stats().records, 0)
+    expect(records).toBe(2 * SESSIONS.length)
+    expect(await t.until(products(t, 0).size())).toBeGreaterThan(350)
+  }
+)
 
 it('a member with far too little memory warns, and does not empty the other one', { tags: ['long'] }, async () => {
   const t = await overfilled(2, 1, index => (index === 1 ? { memory: '256kb' } : {}))

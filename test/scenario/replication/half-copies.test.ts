@@ -23,7 +23,7 @@ function keysInSharedPartitions(t: Cluster): { one: string; two: string[] }[] {
 }
 
 it('a write that a backup has confirmed survives the crash of its primary while another member joins', {
-  tags: ['long']
+  tags: ['long', 'all-partitions']
 }, async () => {
   const start = (member: ReturnType<typeof mesh>): void => {
     member.cache('one', { ttl: '1h', backups: 1 })

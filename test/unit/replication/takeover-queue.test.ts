@@ -50,6 +50,6 @@ it('takes the next slice only when the members have answered the last one', asyn
   expect(taken.map(slice => slice.length)).toEqual([128, 128, 44])
 })
 
-it('takes all partitions at once if the member is alone', { tags: ['long'] }, () => {
+it('takes all partitions at once if the member is alone', { tags: ['all-partitions'] }, () => {
   expect(queueAmong(0, MANY, []).taken).toEqual([MANY])
 })

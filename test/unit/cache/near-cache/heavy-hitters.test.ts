@@ -55,7 +55,9 @@ describe('a key', () => {
     expect([heavyHitters.hot, reported]).toEqual([0, []])
   })
 
-  it('is hot if it is read eight times as often as the mean, and the other keys are not', { tags: ['long'] }, () => {
+  it('is hot if it is read eight times as often as the mean, and the other keys are not', {
+    tags: ['all-partitions']
+  }, () => {
     const many = Object.fromEntries(Array.from({ length: 400 }, (_, i) => [`key ${i}`, 100]))
     windows(6, { ...many, k: 2_000 })
     const hot = heavyHitters.top().filter(({ isHot }) => isHot)

@@ -93,7 +93,7 @@ describe('a page', () => {
     expect(walk().keys).toEqual(long)
   })
 
-  it('skips the partitions of other primaries', { tags: ['long'] }, () => {
+  it('skips the partitions of other primaries', { tags: ['all-partitions'] }, () => {
     put('smine', 4_000)
     put('sother', 4_001)
     isPrimaryOf = partition => partition % 2 === 0

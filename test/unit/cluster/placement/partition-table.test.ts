@@ -14,7 +14,7 @@ describe('buildTable', () => {
     expect(table.rankOf('member-0', 5)).toBe(-1)
   })
 
-  it('knows the rank of each replica, and -1 for other members', { tags: ['long'] }, () => {
+  it('knows the rank of each replica, and -1 for other members', { tags: ['all-partitions'] }, () => {
     const table = buildTable(members(5), SALT, 3)
     for (const partition of [0, 1, 2_047, PARTITIONS - 1]) {
       const replicas = table.replicas(partition)
@@ -31,7 +31,7 @@ describe('buildTable', () => {
     for (let partition = 0; partition < PARTITIONS; partition++) expect(table.rankOf('client', partition)).toBe(-1)
   })
 
-  it('gives a tie to the smaller id, in any order of the members', { tags: ['long'] }, () => {
+  it('gives a tie to the smaller id, in any order of the members', { tags: ['all-partitions'] }, () => {
     // These two members throw the same die for this partition. A search has found them.
     const tied = [1132, 1380].map(i => ({ id: `member-${i}`, weight: 1, host: `host-${i}` }))
     for (const placed of [tied, tied.toReversed()])
@@ -40,7 +40,7 @@ describe('buildTable', () => {
       expect(buildTable(placed, SALT, 2).replicas(1_343)).toEqual(['member-1132', 'member-1380'])
   })
 
-  it('never changes, because members of different releases must agree', { tags: ['long'] }, () => {
+  it('never changes, because members of different releases must agree', { tags: ['all-partitions'] }, () => {
     const table = buildTable(members(5), SALT, 2)
     const replicas = ['member-4,member-0', 'member-0,member-3', 'member-2,member-1', 'member-2,member-1']
     expect([0, 1, 2, 3].map(partition => table.replicas(partition).join())).toEqual(replicas)
@@ -57,7 +57,7 @@ describe('buildTable', () => {
 })
 
 describe('partitionOf', () => {
-  it('spreads keys over all partitions, differently for each cache', { tags: ['long'] }, () => {
+  it('spreads keys over all partitions, differently for each cache', { tags: ['long', 'all-partitions'] }, () => {
     const a = saltOf('products', SALT)
     const b = saltOf('users', SALT)
     const filled = new Set<number>()
