@@ -498,16 +498,27 @@ describe('the checkers of loads', () => {
 
   it('object to a second load while somebody waits for the first', () => {
     const mesh = new FakeMesh().at(5_000)
-    const checker = oneOriginCall(mesh.history)
+    const checker = oneOriginCall(mesh.history, () => true)
     for (const member of [1, 2]) checker.callBegan?.({ ...read, member, beganMs: 5_000 })
     checker.originCallBegan?.(originCall(5_001))
     checker.callEnded?.({ ...read, member: 1, beganMs: 5_000, endedMs: 5_100, failed: 'gave up' })
     expect(() => checker.originCallBegan?.(originCall(5_200))).toThrow(/^one origin call/)
   })
 
+  it('allow a second load only if the member of the first lacked a confirmed quorum then', () => {
+    let isQuorumConfirmed = false
+    const checker = oneOriginCall(new FakeMesh().at(5_000).history, () => isQuorumConfirmed)
+    checker.callBegan?.({ ...read, member: 1, beganMs: 5_000 })
+    checker.originCallBegan?.(originCall(5_150))
+    isQuorumConfirmed = true
+    checker.originCallBegan?.(originCall(5_200))
+    isQuorumConfirmed = false
+    expect(() => checker.originCallBegan?.(originCall(5_300))).toThrow(/^one origin call/)
+  })
+
   it('allow a second load if nobody waited for the first at some moment', () => {
     const mesh = new FakeMesh().at(5_000)
-    const checker = oneOriginCall(mesh.history)
+    const checker = oneOriginCall(mesh.history, () => true)
     checker.callBegan?.({ ...read, member: 1, beganMs: 5_000 })
     checker.originCallBegan?.(originCall(5_001))
     checker.callEnded?.({ ...read, member: 1, beganMs: 5_000, endedMs: 5_100, failed: 'gave up' })

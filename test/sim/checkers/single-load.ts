@@ -8,10 +8,11 @@ import { Waiters } from './waiters.ts'
  * - Somebody waited for the first call until its end, and it did not fail.
  * - Nobody has written or deleted the key since. Nothing expires during a run.
  *
- * A member that gets no answer in time may load by itself (Q4).
+ * A member that gets no answer in time may load by itself (Q4). That includes one whose quorum is not confirmed, which
+ * can outlast a change of the view while the witness decides.
  */
-export function oneOriginCall(history: MeshHistory): Checker {
-  const lastCall = new Map<string, { call: OriginCall; askedMs: number }>()
+export function oneOriginCall(history: MeshHistory, isQuorumConfirmed: (member: number) => boolean): Checker {
+  const lastCall = new Map<string, { call: OriginCall; askedMs: number; hadQuorum: boolean }>()
   const waiters = new Waiters()
   /**
    * Calls that nobody waited for at some moment. The mesh gives up such a load, but the member that runs it may not
@@ -39,8 +40,8 @@ export function oneOriginCall(history: MeshHistory): Checker {
     originCallBegan: call => {
       const askedMs = waiters.firstAskedMs(call)
       const last = lastCall.get(call.key)
-      lastCall.set(call.key, { call, askedMs })
-      if (last === undefined || history.lateUntilMs() > last.askedMs) return
+      lastCall.set(call.key, { call, askedMs, hadQuorum: isQuorumConfirmed(call.member) })
+      if (last === undefined || !last.hadQuorum || history.lateUntilMs() > last.askedMs) return
       const before = last.call
       if (before.aborted || unwanted.has(before) || (before.endedMs !== Number.POSITIVE_INFINITY && !before.ok)) return
       const isStable = history.stableSinceMs() + TAKING_MS_MAX < Math.min(last.askedMs, askedMs)

@@ -84,6 +84,14 @@ describe('the simulator', () => {
     expect((await runSeed(159_290, { knobs })).violation).toBeUndefined()
   })
 
+  it.each([162_900_349, 162_900_350])(
+    'lets a member load while the witness decides (seed %i)',
+    { tags: ['long'] },
+    async seed => {
+      expect((await runSeed(seed, { knobs: { witness: true } })).violation).toBeUndefined()
+    }
+  )
+
   it('replays a seed event by event', { tags: ['long'] }, async () => {
     const first = await runSeed(1)
     const second = await runSeed(1)

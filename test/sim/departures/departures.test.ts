@@ -21,6 +21,11 @@ it('no call fails if a newcomer takes over just before the exit of a member is p
   expect((await runDepartures(seed)).violation, replayCommand(seed, 'departures')).toBeUndefined()
 })
 
+it('only `waitForBackups` waits for the copies of a rolling deploy', { tags: ['long'] }, async () => {
+  const seed = 162_900_016
+  expect((await runDepartures(seed)).violation, replayCommand(seed, 'departures')).toBeUndefined()
+})
+
 it('random departures find a list of keys that gives up before a lost machine is found', {
   tags: ['long']
 }, async () => {

@@ -413,7 +413,9 @@ class DepartureHistory implements History {
     const beganMs = this.#t.now
     if (!t.canReach(index, index)) return undefined
     const what = (): string => `the ${name} of ${key} by member ${index} from ${beganMs} to ${t.now}`
-    const slowMs = GRACEFUL_CALL_MS_MAX + (this.#knobs.leaveFault === 'none' ? 0 : 2 * this.#knobs.faultMs)
+    // This call waits for the copies to new backups, which take as long as the stores of a rolling deploy do.
+    const copyMs = name === 'waitForBackups' && this.#isRolling ? this.#knobs.transferMs : 0
+    const slowMs = GRACEFUL_CALL_MS_MAX + copyMs + (this.#knobs.leaveFault === 'none' ? 0 : 2 * this.#knobs.faultMs)
     const ended = call(mesh(t, index), key).then(
       () => this.#isGraceful && t.now - beganMs > slowMs && this.#broke('no call is slow', what()),
       (error: Error) => this.#broke('no call fails', `${what()}: ${error.message}`)
