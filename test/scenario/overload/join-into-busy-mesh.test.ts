@@ -185,7 +185,8 @@ describe('a newcomer that serves first', { tags: ['long'] }, () => {
       const sent = (): number => mesh(t, FIRST_OLD).stats().transferBytesTotal
       const before = sent()
       t.restart(NEWCOMER)
-      while (sent() === before) await t.run(5)
+      for (const endMs = t.now + 30_000; sent() === before && t.now < endMs;) await t.run(5)
+      expect(sent()).toBeGreaterThan(before)
       await t.run('400ms')
       return sent() - before
     }

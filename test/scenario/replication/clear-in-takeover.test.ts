@@ -68,7 +68,9 @@ it.each([
 
   const sent = spyOnMessages(t, SECOND)
   t.crash(PRIMARY)
-  while (!sent.some(({ peer, message }) => peer === successorId && message.type === 'states')) await t.run(1)
+  const hasReported = (): boolean => sent.some(({ peer, message }) => peer === successorId && message.type === 'states')
+  for (const endMs = t.now + 5_000; !hasReported() && t.now < endMs;) await t.run(1)
+  expect(hasReported()).toBe(true)
   t.cutOneWay([SUCCESSOR], [SECOND])
   await clearOnlyAtSecond(t)
   // A lookup removes a cleared record before the sweep does.
