@@ -169,6 +169,7 @@ describe('the source code', () => {
     const sources = files.map(file => readFileSync(join(LIB, file), 'utf8'))
     const known = new Set([
       'toJSON',
+      'maxAge',
       ...files.map(file => basename(file)),
       ...sources.flatMap(source => wordsOf(withoutComments(source)))
     ])

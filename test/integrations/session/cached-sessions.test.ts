@@ -1,22 +1,35 @@
 /** The mesh in front of a simulated store of `express-session`. */
 import { EventEmitter } from 'node:events'
 import session from 'express-session'
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { createMesh } from '../../../lib/index.ts'
-import { type SessionOptions, sessionStore } from '../../../lib/integrations/session.ts'
+import { type SessionOptions, type SessionStore, sessionStore } from '../../../lib/integrations/session.ts'
 import { type Cluster, type ClusterOptions, cluster } from '../../../lib/testing.ts'
 import { mesh, times } from '../../support/scenario.ts'
-import { Application, callbackOf, type OpenSession, SimulatedStore, shareClock } from './simulated-store.ts'
+import {
+  Application,
+  callbackOf,
+  type OpenSession,
+  type Quirks,
+  type Row,
+  SimulatedStore,
+  shareClock
+} from './simulated-store.ts'
 
 const DAY_MS = 86_400_000
 
 type Three = [Application, Application, Application]
 
 /** Three processes. Ann has logged in with the session `a`, and no process has read it. */
-async function start(maxAgeMs = DAY_MS, options: SessionOptions = {}, more: Partial<ClusterOptions> = {}) {
+async function start(
+  maxAgeMs = DAY_MS,
+  options: SessionOptions = {},
+  more: Partial<ClusterOptions> = {},
+  quirks?: Quirks
+) {
   const t = cluster(3, { seed: 16_020, ...more })
   await shareClock(t)
-  const store = new SimulatedStore(ms => t.sleep(ms))
+  const store = new SimulatedStore(ms => t.sleep(ms), quirks)
   const apps = t.meshes.map(member => new Application(member, { store, ...options })) as Three
   await t.until(apps[0].logIn('a', maxAgeMs))
   store.queries.length = 0
@@ -48,15 +61,29 @@ describe('requests that change nothing', () => {
     expect(store.queries).toEqual(['get', 'touch', 'get', 'touch'])
   })
 
-  it('write nothing with resave: true either', async () => {
+  it('save once in the life of a copy with resave: true', async () => {
     const { t, store, apps } = await start()
-    for (const app of apps) await t.until(app.request('a', {}))
-    expect(store.queries).toEqual(['get', 'touch'])
+    for (const index of times(10, i => i % 3)) await t.until((apps[index] as Application).request('a', {}))
+    expect(store.queries).toEqual(['get', 'set', 'get'])
   })
 
-  it.each([true, false])('keep a session alive, also if the store has no touch (%s)', async hasTouch => {
-    const { t, store, users } = await start(20_000)
-    if (!hasTouch) Object.assign(store, { touch: undefined })
+  it('do not overwrite the store with an outdated copy with resave: true', async () => {
+    const { t, store, apps, users, open } = await start()
+    await open(0)
+    await t.run('1s')
+    const row = store.rows.get('a') as Row
+    store.rows.set('a', { ...row, json: row.json.replace('Ann', 'Bob') })
+    await t.until(apps[1].request('a', {}))
+    expect(await users()).toEqual(ALL('Bob'))
+  })
+
+  it('write nothing if the store has no touch', async () => {
+    const { store, apps, users } = await start(DAY_MS, {}, {}, { touch: 'missing' })
+    expect([apps[0].store.touch, await users(), store.queries]).toEqual([undefined, ALL('Ann'), ['get']])
+  })
+
+  it('keep a session alive', async () => {
+    const { t, users } = await start(20_000)
     for (const pauseMs of [100, 19_700, 100, 19_700]) {
       await t.run(pauseMs)
       expect(await users()).toEqual(ALL('Ann'))
@@ -72,13 +99,13 @@ describe('requests that change nothing', () => {
     expect(store.queries).toEqual(['get', 'touch'])
   })
 
-  it('save a new maxAge, and keep a concurrent change', async () => {
-    const { t, store, apps, open } = await start()
-    const slow = await open(0)
-    await t.until(apps[1].request('a', { user: 'Bob' }))
-    slow.cookie.maxAge = 30 * DAY_MS
-    await t.until(apps[0].close(slow))
-    expect(await open(2)).toMatchObject({ user: 'Bob', cookie: { originalMaxAge: 30 * DAY_MS } })
+  it('pass on the touch of a new maxAge, although the session was just extended', async () => {
+    const { t, store, apps, users, open } = await start()
+    await users()
+    const opened = await open(0)
+    opened.cookie.maxAge = 30 * DAY_MS
+    await t.until(apps[0].close(opened))
+    expect(store.queries).toEqual(['get', 'touch', 'touch'])
     expect(store.rows.get('a')?.expiresAt).toBeGreaterThan(Date.now() + 29 * DAY_MS)
   })
 
@@ -105,7 +132,7 @@ describe('a session that has ended', () => {
 
   it('is not restored by a save whose write is overtaken by the logout', async () => {
     const { t, store, apps, users } = await start()
-    store.beforeSet = () => apps[0].logOut('a')
+    store.before.set = () => apps[0].logOut('a')
     await t.until(apps[1].request('a', { user: 'Bob' }))
     expect([store.rows.size, await users()]).toEqual([0, ALL(undefined)])
   })
@@ -121,12 +148,41 @@ describe('a session that has ended', () => {
     expect(store.rows.has('b')).toBe(false)
   })
 
-  it('by a cookie that a request has expired is destroyed', async () => {
-    const { t, store, apps, users, open } = await start()
+  it('by a cookie that a request has expired is gone at once', async () => {
+    const { t, apps, users, open } = await start()
+    await users()
     const opened = await open(0)
     opened.cookie.maxAge = -1
     await t.until(apps[0].close(opened))
-    expect([store.rows.size, await users()]).toEqual([0, ALL(undefined)])
+    expect(await users()).toEqual(ALL(undefined))
+  })
+
+  it('stays so if the store confirms the logout before the row is gone', async () => {
+    const { t, store, apps, users } = await start(DAY_MS, {}, {}, { confirmsEarlyMs: 500 })
+    await t.until(apps[0].logOut('a'))
+    expect([await users(), store.rows.size]).toEqual([ALL(undefined), 1])
+  })
+
+  it.each([
+    ['nothing', undefined],
+    ['its data', { views: 1 }],
+    ['its maxAge', undefined]
+  ])('stays so while a replica still has it, although a late request changes %s', async (what, change) => {
+    const { t, store, apps, users, open } = await start()
+    const late = await open(1)
+    store.replica = new Map(store.rows)
+    await t.until(apps[0].logOut('a'))
+    if (what === 'its maxAge') late.cookie.maxAge = 2 * DAY_MS
+    await t.until(apps[1].close(late, change))
+    expect([await users(), store.rows.size]).toEqual([ALL(undefined), 0])
+  })
+
+  it('does not end a new session with the same id', async () => {
+    const { t, apps, users } = await start()
+    await t.until(apps[0].logOut('a'))
+    await t.until(apps[1].logIn('a', DAY_MS))
+    await t.until(apps[2].request('a', { user: 'Bob' }))
+    expect(await users()).toEqual(ALL('Bob'))
   })
 
   it.each([
@@ -170,7 +226,51 @@ describe('while the store is down', () => {
     await expect(t.until(apps[0].logOut('a'))).rejects.toBe(down)
     for (const app of apps) await expect(t.until(app.open('b'))).rejects.toBe(down)
     store.error = undefined
-    expect(await open(1)).toHaveProperty('user', 'Ann')
+    await t.until(apps[1].request('a', { views: 1 }))
+    expect(await open(2)).toMatchObject({ user: 'Ann', views: 1 })
+  })
+})
+
+it.each([0, 1, 2] as const)('a query that outlasts loadTimeout runs only once (process %i)', async index => {
+  const { t, store, open } = await start()
+  store.before.get = () => t.sleep('12s')
+  const beganMs = t.now
+  expect(await open(index)).toHaveProperty('user', 'Ann')
+  expect([store.queries, Math.round((t.now - beganMs) / 1_000)]).toEqual([['get'], 12])
+})
+
+it('a second save of a new session is written, although a replica does not have the first one yet', async () => {
+  const { t, store, apps } = await start()
+  store.replica = new Map(store.rows)
+  const created = { id: 'b', cookie: {} }
+  for (const user of ['Bob', 'Eve'])
+    await t.until(callbackOf(done => (apps[0].store as SessionStore).set('b', Object.assign(created, { user }), done)))
+  expect(store.unexpired('b')).toHaveProperty('user', 'Eve')
+})
+
+describe('a second store', () => {
+  const secondStore = (t: Cluster) => new SimulatedStore(ms => t.sleep(ms))
+
+  it('with the same name is refused', async () => {
+    const { t } = await start()
+    expect(() => new Application(mesh(t, 0), { store: secondStore(t) })).toThrow("{ store, name: 'admin-sessions' }")
+  })
+
+  it('with its own name does not accept the sessions of the first', async () => {
+    const { t, users } = await start()
+    await users()
+    const admin = new Application(mesh(t, 0), { store: secondStore(t), name: 'admin-sessions' })
+    expect(await t.until(admin.open('a'))).toBeUndefined()
+  })
+
+  it('replaces the first in a development server, with a warning', async () => {
+    const { t } = await start()
+    vi.stubEnv('NODE_ENV', 'development')
+    onTestFinished(() => void vi.unstubAllEnvs())
+    const store = secondStore(t)
+    await t.until(new Application(mesh(t, 0), { store }).logIn('b', DAY_MS))
+    expect([...store.rows.keys()]).toEqual(['b'])
+    expect(mesh(t, 0).memberStats().warnings).toMatchObject([{ code: 'CACHEMESH_REDECLARED' }])
   })
 })
 
@@ -209,8 +309,8 @@ describe('the option store', () => {
     expect(await callbackOf(done => app.store.length(done))).toBe(1)
     await callbackOf(done => app.store.clear(done))
     expect(await app.open('a')).toBeUndefined()
-    const { all, length, clear } = sessionStore(member, EventEmitter, { store: storeWith(() => {}) })
-    expect([all, length, clear]).toEqual(ALL(undefined))
+    const bare = sessionStore(member, EventEmitter, { store: storeWith(() => {}), name: 'bare' })
+    expect(['all', 'length', 'clear', 'touch', 'compareAndSet'].filter(method => method in bare)).toEqual([])
   })
 
   it('passes the events connect and disconnect on', async () => {

@@ -1,4 +1,4 @@
-/** The real `@fastify/session`, with sessions in the mesh and in front of two kinds of stores. */
+/** The real `@fastify/session`, with sessions in the mesh and in front of two stores. */
 import { EventEmitter } from 'node:events'
 import fastifyCookie from '@fastify/cookie'
 import fastifySession from '@fastify/session'
@@ -28,7 +28,7 @@ interface Query {
 const HOUR_MS = 3_600_000
 const MONTH_MS = 720 * HOUR_MS
 
-const newStore = () => new SimulatedStore(async () => {})
+const newStore = () => new SimulatedStore(async () => {}, { hasCompareAndSet: true })
 
 async function serve(options: SessionOptions, cookie: { maxAge?: number } = { maxAge: HOUR_MS }) {
   const mesh = await createMesh({ name: 'fastify-session', listen: false })
@@ -49,7 +49,6 @@ async function serve(options: SessionOptions, cookie: { maxAge?: number } = { ma
   app.get('/logout', ({ session }) => session.destroy())
   app.get('/renew', ({ session }) => session.regenerate())
   return {
-    mesh,
     /** Returns the cookies that the response sets. */
     async visit(query: Query | string, cookies: Cookies = {}): Promise<Cookies> {
       const url = typeof query === 'string' ? query : `/?${new URLSearchParams({ ...query })}`
@@ -63,8 +62,8 @@ async function serve(options: SessionOptions, cookie: { maxAge?: number } = { ma
 
 describe.each([
   ['in the mesh', () => ({})],
-  ['in a store of express-session', () => ({ store: newStore() })],
-  ['in a store with compareAndSet', () => ({ store: new fastifySession.MemoryStore() })]
+  ['in a store with rows of JSON', () => ({ store: newStore() })],
+  ['in the MemoryStore of the framework', () => ({ store: new fastifySession.MemoryStore() })]
 ])('with sessions %s, it', (_, optionsOf) => {
   it('logs a user in and out', async () => {
     const { visit, sessionOf } = await serve(optionsOf())
@@ -75,25 +74,11 @@ describe.each([
     expect(await sessionOf(cookies)).not.toHaveProperty('user')
   })
 
-  it.each([
-    { what: 'only reads', query: {}, maxAge: HOUR_MS },
-    { what: 'sets a maxAge', query: { maxAge: `${2 * HOUR_MS}` }, maxAge: 2 * HOUR_MS }
-  ])('keeps a concurrent change if a slow request $what', async ({ query, maxAge }) => {
+  it('keeps a concurrent change if a slow request only reads', async () => {
     const { visit, sessionOf } = await serve(optionsOf())
     const cookies = await visit({})
-    await visit({ ...query, meanwhile: '/?user=Ann' }, cookies)
-    expect(await sessionOf(cookies)).toEqual({ user: 'Ann', maxAge })
-  })
-
-  it.each([
-    { what: 'only reads', query: {}, cookie: { maxAge: HOUR_MS } },
-    { what: 'changes the data', query: { user: 'Ann' }, cookie: { maxAge: HOUR_MS } },
-    { what: 'has a cookie without a time', query: {}, cookie: {} }
-  ])('keeps "remember me" if a slow request $what', async ({ query, cookie }) => {
-    const { visit, sessionOf } = await serve(optionsOf(), cookie)
-    const cookies = await visit({})
-    await visit({ ...query, meanwhile: `/?user=Ann&maxAge=${MONTH_MS}` }, cookies)
-    expect(await sessionOf(cookies)).toEqual({ user: 'Ann', maxAge: MONTH_MS })
+    await visit({ meanwhile: '/?user=Ann' }, cookies)
+    expect(await sessionOf(cookies)).toEqual({ user: 'Ann', maxAge: HOUR_MS })
   })
 
   it('lets a request shorten its maxAge', async () => {
@@ -132,6 +117,39 @@ describe.each([
   })
 })
 
+describe('with sessions in the mesh, it also', () => {
+  it('keeps a concurrent change if a slow request sets a maxAge', async () => {
+    const { visit, sessionOf } = await serve({})
+    const cookies = await visit({})
+    await visit({ maxAge: `${2 * HOUR_MS}`, meanwhile: '/?user=Ann' }, cookies)
+    expect(await sessionOf(cookies)).toEqual({ user: 'Ann', maxAge: 2 * HOUR_MS })
+  })
+
+  it.each([
+    { what: 'only reads', query: {}, cookie: { maxAge: HOUR_MS } },
+    { what: 'changes the data', query: { user: 'Ann' }, cookie: { maxAge: HOUR_MS } },
+    { what: 'has a cookie without a time', query: {}, cookie: {} }
+  ])('keeps "remember me" if a slow request $what', async ({ query, cookie }) => {
+    const { visit, sessionOf } = await serve({}, cookie)
+    const cookies = await visit({})
+    await visit({ ...query, meanwhile: `/?user=Ann&maxAge=${MONTH_MS}` }, cookies)
+    expect(await sessionOf(cookies)).toEqual({ user: 'Ann', maxAge: MONTH_MS })
+  })
+})
+
+it('refuses a store without compareAndSet, as it does without the mesh', async () => {
+  await expect(serve({ store: new SimulatedStore(async () => {}) })).rejects.toThrow('must implement compareAndSet')
+})
+
+it.each(['/logout', '/renew'])('keeps %s in force while a replica still has the session', async logout => {
+  const store = newStore()
+  const { visit, sessionOf } = await serve({ store })
+  const cookies = await visit({ user: 'Ann' })
+  store.replica = new Map(store.rows)
+  await visit({ user: 'Bob', meanwhile: logout }, cookies)
+  expect(await sessionOf(cookies)).not.toHaveProperty('user')
+})
+
 it('writes a rolling session once in the life of its copy, with the expiry that the framework checks', async () => {
   const store = newStore()
   const { visit } = await serve({ store })
@@ -140,18 +158,19 @@ it('writes a rolling session once in the life of its copy, with the expiry that 
   vi.spyOn(Date, 'now').mockReturnValue(nowMs)
   store.queries.length = 0
   for (const _ of times(10, i => i)) await visit({}, cookies)
-  expect(store.queries).toEqual(['get', 'get', 'set'])
+  expect(store.queries).toEqual(['get', 'compareAndSet', 'get'])
   const [{ json }] = [...store.rows.values()] as [{ json: string; expiresAt: number }]
   expect(JSON.parse(json)).toMatchObject({ user: 'Ann', cookie: { expires: new Date(nowMs + HOUR_MS).toISOString() } })
 })
 
 it('does not let the last extension of a long maxAge delay those of a short one', async () => {
   const store = newStore()
-  const { mesh, visit } = await serve({ store, cacheTtl: '1h' }, { maxAge: MONTH_MS })
+  const { visit } = await serve({ store, cacheTtl: '1h' }, { maxAge: MONTH_MS })
   const cookies = await visit({ user: 'Ann' })
   await visit({}, cookies)
   await visit({ maxAge: `${HOUR_MS}` }, cookies)
-  const [id] = [...store.rows.keys()] as [string]
-  const mark = await mesh.counter('session-copies-marks', { ttl: '1m', backups: 0 }).getEntry(['extended', id])
-  expect((mark?.expiresAt ?? 0) - Date.now()).toBeLessThan(HOUR_MS / 50)
+  const nowMs = Date.now() + HOUR_MS / 50
+  vi.spyOn(Date, 'now').mockReturnValue(nowMs)
+  await visit({}, cookies)
+  expect([...store.rows.values()]).toMatchObject([{ expiresAt: nowMs + HOUR_MS }])
 })
