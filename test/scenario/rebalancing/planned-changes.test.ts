@@ -209,6 +209,29 @@ it.each(['500ms', '1500ms', '3500ms'] as const)(
   }
 )
 
+it.each([1, 2])(
+  'the last copies are no leftovers if their member resigns before %i lost ones are declared dead',
+  { tags: ['long'] },
+  async count => {
+    const t = await withProducts(
+      2 + count,
+      16_713,
+      {},
+      { options: index => ({ host: index < 2 ? `host-${index}` : 'lost' }) }
+    )
+    await t.until(mesh(t, 1).leave())
+    t.crash(1)
+    await t.until(products(t, 0).setMany(KEYS.map((key, i) => [key, VALUES[i]])))
+    await t.run('2s')
+    t.losePower(2)
+    t.restart(1)
+    await t.run('300ms')
+    await t.until(mesh(t, 0).leave())
+    t.crash(0)
+    expect(await t.until(products(t, 1).getMany(KEYS))).toEqual(VALUES)
+  }
+)
+
 it('a member that leaves takes the time that its values need', async () => {
   const t = await filled(9802, '80kb')
   await t.until(mesh(t, 0).leave())
