@@ -4,7 +4,7 @@ import type { Mesh } from '../../../lib/api/mesh.ts'
 import { expressStore } from '../../../lib/integrations/rate-limit.ts'
 import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
 import { runUntil } from '../../support/moves.ts'
-import { errorOf, formed, keyOf, mesh, times } from '../../support/scenario.ts'
+import { errorOf, formed, keyOf, mesh, products, times, withProducts } from '../../support/scenario.ts'
 
 const KEYS = times(30, i => `key-${i}`)
 const LOAD_MS = 20
@@ -133,4 +133,29 @@ it('a near copy does not outlast the quorum, although its primary is on the same
   db.row = 'new'
   expect(rows.stats().reads.near).toBeGreaterThan(0)
   expect(await t.until(rows.get(key))).toBe('new')
+})
+
+it.each([
+  ['a clear', (t: Cluster) => products(t, 0).clear()],
+  ['an invalidated tag', (t: Cluster) => products(t, 0).invalidateTag('all')]
+])('a load that began without a quorum is not shared after %s', async (_, invalidate) => {
+  let row = 'old'
+  const load = async (): Promise<string> => {
+    const read = row
+    await t.sleep('5s')
+    return read
+  }
+  const t = await withProducts(3, 16_715, { load, tags: () => ['all'] }, { options: { minMembers: 2 } })
+  const loseQuorum = async (): Promise<void> => {
+    t.cut([0], [1, 2], 'refuse')
+    await runUntil(t, () => !mesh(t, 0).hasQuorum)
+  }
+  await loseQuorum()
+  const earlier = products(t, 0).get('lamp')
+  t.heal()
+  await runUntil(t, () => mesh(t, 0).hasQuorum)
+  row = 'new'
+  await t.until(invalidate(t))
+  await loseQuorum()
+  expect(await t.until(Promise.all([earlier, products(t, 0).get('lamp')]))).toEqual(['old', 'new'])
 })
