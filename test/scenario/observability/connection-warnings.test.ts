@@ -279,7 +279,8 @@ describe('the warnings of a newcomer', () => {
     }
     const late = newcomer(t, { name: 'busy', find }, { log })
     await t.until(late.start())
-    await t.run('10m')
+    // `t.run` would skip this time, because it does not see the newcomer.
+    await t.world.run(600_000)
     expect(late.stats().discoveryFailuresTotal).toBeGreaterThan(10)
     expect(warned).toEqual([expect.stringMatching(/took too long.*in touch with 2 others.*check that source/)])
   })
