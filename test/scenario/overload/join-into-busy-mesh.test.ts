@@ -1,5 +1,5 @@
 /** A new process serves first if the others are busy, and takes its keys later and slowly (replication.md P11). */
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import { MembershipProtocol } from '../../../lib/cluster/membership/protocol.ts'
 import { type Cluster, cluster, type MemberOptions } from '../../../lib/testing.ts'
 import { spyOnMessages } from '../../support/messages.ts'
@@ -225,6 +225,15 @@ describe('a newcomer that serves first', { tags: ['long'] }, () => {
     expect(await msUntilKeys(t)).toBeLessThan(2_000)
     expect(left.state).toBe('pending')
     expect((await t.until(left.promise, '1s')).remaining.records).toBe(0)
+  })
+
+  it('gets copies as soon as the only member begins to leave, even if its own request is late', async () => {
+    const { t } = await busyMesh({ seed: 16_714, old: [{}] })
+    await join(t)
+    vi.spyOn(t.partsOf(NEWCOMER).replicator, 'prepare').mockReturnValue(new Promise(() => {}))
+    void mesh(t, FIRST_OLD).leave()
+    await t.run('1s')
+    expect([hasKeys(t, NEWCOMER), mesh(t, NEWCOMER).stats().records]).toEqual([false, KEYS.length])
   })
 
   it('does not delay a newcomer that finds the mesh calm', async () => {

@@ -183,8 +183,12 @@ it.each([
 
 it('a member with far too little memory warns, and does not empty the other one', { tags: ['long'] }, async () => {
   const t = await overfilled(2, 1, index => (index === 1 ? { memory: '256kb' } : {}))
+  const { evictionsTotal } = mesh(t, 0).stats()
   await t.world.run(130_000)
-  expect(mesh(t, 0).stats().memoryBytes).toBeGreaterThan(900_000)
+  // The larger member loses only the few copies of what the smaller one evicts when it tries to be a backup again.
+  const after = mesh(t, 0).stats()
+  expect(after.evictionsTotal).toBe(evictionsTotal)
+  expect(after.memoryBytes).toBeGreaterThan(0.9 * after.memoryLimitBytes)
   expect(mesh(t, 1).memberStats().warnings).toMatchObject([{ code: 'CACHEMESH_BACKUP_MEMORY_FULL' }])
 })
 

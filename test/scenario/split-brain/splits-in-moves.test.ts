@@ -3,10 +3,11 @@
  * the smaller side has confirmed in its last 2.5 s (requests.md Q8).
  */
 import { describe, expect, it, vi } from 'vitest'
+import type { KeyFilter } from '../../../lib/api/key-filter.ts'
 import { encodeKey } from '../../../lib/base/codec/keys.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { NAMESPACE, rankedMembers } from '../../support/copied.ts'
-import { errorOf, mesh, orOurError, products, times } from '../../support/scenario.ts'
+import { errorOf, mesh, orOurError, products, times, withProducts } from '../../support/scenario.ts'
 import { withWitness } from './witness-mesh.ts'
 
 const LONG = { tags: ['long'] }
@@ -18,10 +19,8 @@ const append = (t: Cluster, by: number, key: string, item: string) =>
 const fill = (t: Cluster) => t.until(products(t, 0).setMany(KEYS.map(key => [key, ['old']])))
 
 describe('a split just after a member has resigned', LONG, () => {
-  /** Member 4 leaves. Returns the keys that have moved from it to 0 and 1, and which those change in the split. */
-  async function splitInLeave(): Promise<{ t: Cluster; moved: string[] }> {
-    const t = await withWitness(5, 15_940)
-    await fill(t)
+  /** Member 4 leaves. Returns the keys that have moved from it to 0 and 1, which are then cut off. */
+  async function cutAfterResignation(t: Cluster): Promise<string[]> {
     const membersOf = rankedMembers(t)
     const moved = KEYS.filter(
       key =>
@@ -35,6 +34,14 @@ describe('a split just after a member has resigned', LONG, () => {
     while (t.partsOf(4).membership.self.status === 'alive') await t.world.step()
     await t.run(50)
     t.cut([0, 1], [2, 3, 4])
+    return moved
+  }
+
+  /** The smaller side changes the keys that have moved. */
+  async function splitInLeave(): Promise<{ t: Cluster; moved: string[] }> {
+    const t = await withWitness(5, 15_940)
+    await fill(t)
+    const moved = await cutAfterResignation(t)
     await t.until(Promise.all(moved.map(key => append(t, 0, key, 'confirmed'))))
     await t.run('6s')
     const { store } = t.partsOf(2)
@@ -53,6 +60,17 @@ describe('a split just after a member has resigned', LONG, () => {
     t.heal()
     await t.run('8s')
     expect(await t.until(cache.getMany(moved))).toEqual(moved.map(() => ['old', 'confirmed']))
+  })
+
+  it('lets no leftover of a key filter reject the ids that the smaller side has added', async () => {
+    const options = { keyFilter: { keys: 10_000 }, load: async (id: string) => id }
+    const t = await withProducts(5, 15_940, options, { witness: true, seeds: [], newIds: true })
+    const filterOf = (index: number) => (products(t, index) as unknown as { keyFilter: KeyFilter<string> }).keyFilter
+    await t.until(filterOf(0).fill(['old']))
+    const moved = await cutAfterResignation(t)
+    await t.until(filterOf(0).add(moved))
+    await t.run('15s')
+    expect(await t.until(products(t, 2).getMany(moved))).toEqual(moved)
   })
 
   it('lets a load replace its leftover', async () => {

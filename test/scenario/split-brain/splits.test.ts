@@ -32,6 +32,8 @@ it('32 members that know one address form one mesh within two seconds if they st
     const t = cluster(32, { seed, seeds: [0] })
     await t.run('2s')
     expect(memberCounts(t), `seed ${seed}`).toEqual(times(32, () => 32))
+    // A member that knows another one only as a newcomer leaves the dial to it for 1.5 s. Both of a pair may do so.
+    await t.run('1500ms')
     expect(t.isLinked).toBe(true)
   }
 })

@@ -14,6 +14,7 @@ const ORIGIN = { failingOrigin: false, downOrigin: false, slowOrigin: false }
 /** `limitations.test.ts` covers these. */
 const NO_LIMITATIONS = {
   haveJustRejoined: () => false,
+  isRejoinedPrimaryCutOff: () => false,
   waitsForOverloadedQuorum: () => false,
   isReaderOverloaded: () => false,
   isBackupOfOtherSide: () => false,

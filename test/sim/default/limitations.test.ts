@@ -103,10 +103,11 @@ it('each excuse cites a section of the known limitations', () => {
 })
 
 describe('a failed read of a reachable value', () => {
-  function failRead(h: InventedHistory, minMembers = false): InventedHistory {
+  function failRead(h: InventedHistory, minMembers = false, isPrimary = false): InventedHistory {
     const paths = { openSinceMs: () => 0, lastWithMs: () => Number.POSITIVE_INFINITY }
     const knobs = { members: 3, minMembers, witness: false }
-    const checker = reachableValuesAreRead(paths, h.losses, h.limitations, () => [HOLDER], knobs)
+    const holdersOf = (_: unknown, only?: string) => (isPrimary && only === 'backups' ? [] : [HOLDER])
+    const checker = reachableValuesAreRead(paths, h.losses, h.limitations, holdersOf, knobs)
     h.call(checker, 70_000, { kind: 'get', cache: 'plain', failed: 'ERR_MESH_TIMEOUT' })
     return h
   }
@@ -119,6 +120,17 @@ describe('a failed read of a reachable value', () => {
       const h = new InventedHistory()
       h.limitations.quorumRegained(member, atMs)
       return failRead(h, true)
+    }
+  )
+
+  excuseTest(
+    'the primary has just rejoined its quorum, and a path is broken',
+    { member: HOLDER, atMs: 11_000, unreachable: 1 },
+    [{ member: 2 }, { atMs: 10_000 }, { unreachable: 0 }],
+    ({ member, atMs, unreachable }) => {
+      const h = new InventedHistory({ unreachable })
+      h.limitations.quorumRegained(member, atMs)
+      return failRead(h, true, true)
     }
   )
 

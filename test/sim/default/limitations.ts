@@ -66,10 +66,20 @@ export class Limitations implements Checker {
 
   // ── reads that fail or are late ──
 
-  haveJustRejoined(holders: readonly number[], { beganMs }: Read): boolean {
-    const hasJustRejoined = (holder: number): boolean =>
-      beganMs - (this.#rejoinedAtMs.get(holder) ?? Number.NEGATIVE_INFINITY) < MERGE_MS
-    return this.#deps.excuses.accept('the holders have just rejoined their quorum', holders.every(hasJustRejoined))
+  haveJustRejoined(holders: readonly number[], read: Read): boolean {
+    const hadFaults = holders.every(holder => this.#hasJustRejoined(holder, read))
+    return this.#deps.excuses.accept('the holders have just rejoined their quorum', hadFaults)
+  }
+
+  isRejoinedPrimaryCutOff(primary: number, read: Read): boolean {
+    const { excuses, paths } = this.#deps
+    const hadFaults =
+      this.#hasJustRejoined(primary, read) && paths.mostUnreachable(primary, read.beganMs, read.endedMs) > 0
+    return excuses.accept('the primary has just rejoined its quorum, and a path is broken', hadFaults)
+  }
+
+  #hasJustRejoined(member: number, { beganMs }: Read): boolean {
+    return beganMs - (this.#rejoinedAtMs.get(member) ?? Number.NEGATIVE_INFINITY) < MERGE_MS
   }
 
   waitsForOverloadedQuorum({ beganMs, endedMs }: Read): boolean {
