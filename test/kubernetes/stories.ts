@@ -8,7 +8,7 @@ import type { Traffic } from './traffic.ts'
 export const PODS = 5
 /** Longer than `preStop`, so that SIGTERM arrives before the program calls `createMesh`. */
 const SLOW_BOOT_MS = 12_000
-/** A pod that has ignored its SIGTERM stays for the whole grace period of 45 s. */
+/** A pod that has ignored its SIGTERM stays for the whole grace period of 330 s. */
 const EARLY_STOP_MS_MAX = 30_000
 const EXIT_CODE_OF_SIGKILL = 137
 

@@ -35,6 +35,8 @@ export interface MemberRow extends Rates, QuorumState {
   readonly memoryLimitBytes: number
   /** Bytes of its files. 0 without the option `persist`. */
   readonly diskBytes: number
+  /** The `timeout` that its `leave` would need. */
+  readonly leaveEstimateMs: number
   /** Undefined if the member does not answer. */
   readonly safeToStop: Health['safeToStop'] | undefined
 }
@@ -121,6 +123,7 @@ function memberFacts(member: Member, report: MemberStats | undefined): Omit<Memb
     memoryBytes,
     memoryLimitBytes,
     diskBytes,
+    leaveEstimateMs: report?.stats.leaveEstimateMs ?? 0,
     safeToStop: report?.health.safeToStop
   }
 }

@@ -26,6 +26,7 @@ const MEMBER_COLUMNS: readonly Column<MemberRow>[] = [
   ...RATE_COLUMNS,
   { title: 'MEMORY', isNumber: true, text: ({ memoryBytes }) => sizeText(memoryBytes) },
   { title: 'DISK', isNumber: true, text: ({ diskBytes }) => sizeText(diskBytes) },
+  { title: 'LEAVE', isNumber: true, text: ({ leaveEstimateMs }) => `${short(Math.ceil(leaveEstimateMs / 1_000))} s` },
   { title: 'SAFE TO STOP', text: safeText }
 ]
 
