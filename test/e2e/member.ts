@@ -7,6 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import {
+  type CacheMode,
   createMesh,
   type Discovery,
   isMeshError,
@@ -129,6 +130,7 @@ function describeError(error: Error): unknown {
 }
 
 const commands = {
+  setMode: (mode: CacheMode | undefined) => products().setMode(mode),
   /** Goes on as another user of this host. Only root can do that. */
   async become(uid: number): Promise<void> {
     // The other user may not be allowed to read this file.

@@ -145,7 +145,7 @@ async function tryUntilWritten(
     if (version !== false) return next
   }
   const message = isAlwaysLoaded
-    ? `The cache '${cache}' did not keep the loaded row in any of ${TRIES_MAX} tries of an update, so it had no version to compare. Nothing was changed. The row may be over maxValueBytes, have too short a ttl, get store(false) from its loader, or be deleted all the time. Let the cache keep it, or write it with set.`
+    ? `The cache '${cache}' did not keep the loaded row in any of ${TRIES_MAX} tries of an update, so it had no version to compare. Nothing was changed. The row may be over maxValueBytes, have too short a ttl, get store(false) from its loader, be within its holdOff, or be deleted all the time. Let the cache keep it, or write it with set.`
     : `Other writes came first in all ${TRIES_MAX} tries of an update of cache '${cache}'. Nothing was changed. Try again, or use several keys or a counter for a value with so many callers.`
   throw new MeshError('ERR_MESH_CONFLICT', message, { cache, key: String(key) })
 }

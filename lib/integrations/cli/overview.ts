@@ -1,11 +1,14 @@
 /**
- * The metrics of `top`, computed from snapshots of all members.
+ * The metrics of `top` and `mode`, computed from snapshots of all members.
  *
  * The counters of a member are totals since its start. To get current rates, the latest snapshot is compared with one
  * from a few seconds ago. With a window of one second, the hit ratio of a quiet cache would fluctuate.
  */
-import type { CacheStats, Health, Member, MemberStats } from '../../index.ts'
+import type { CacheStats, Health, Member, MemberStats, Mesh } from '../../index.ts'
+import { type CacheModeState, modeStateOf } from '../shared/cache-mode.ts'
 import { type QuorumState, quorumOf } from '../shared/quorum.ts'
+import type { Call } from './call.ts'
+import { othersIn, reportsOf } from './reports.ts'
 
 /** The number of partitions in a mesh, which turns `primaryPartitions` into a share. */
 const PARTITIONS = 4_096
@@ -41,7 +44,7 @@ export interface MemberRow extends Rates, QuorumState {
   readonly safeToStop: Health['safeToStop'] | undefined
 }
 
-export interface CacheRow extends Rates {
+export interface CacheRow extends Rates, CacheModeState {
   readonly name: string
   /** Backups included. */
   readonly records: number
@@ -51,6 +54,11 @@ export interface CacheRow extends Rates {
 export interface Overview {
   readonly members: readonly MemberRow[]
   readonly caches: readonly CacheRow[]
+}
+
+export async function snapshotOf(mesh: Mesh, call: Call): Promise<Snapshot> {
+  const reports = await reportsOf(mesh, call)
+  return { atMs: performance.now(), members: othersIn(mesh), reports }
 }
 
 /** The state of the latest snapshot, with the rates since the first one. */
@@ -63,11 +71,11 @@ export function overviewOf(snapshots: readonly Snapshot[]): Overview {
       ...memberFacts(member, reports.get(member.id)),
       ...ratesOf(activities.filter(({ memberId }) => memberId === member.id))
     })),
-    caches: [...cacheNames].sort().map(name => ({
-      name,
-      ...ratesOf(activities.filter(({ cacheName }) => cacheName === name)),
-      ...sizeOf([...reports.values()].flatMap(({ caches }) => caches[name] ?? []))
-    }))
+    caches: [...cacheNames].sort().map(name => {
+      const all = [...reports.values()].flatMap(({ caches }) => caches[name] ?? [])
+      const rates = ratesOf(activities.filter(({ cacheName }) => cacheName === name))
+      return { name, ...modeStateOf(all), ...rates, ...sizeOf(all) }
+    })
   }
 }
 

@@ -1,13 +1,11 @@
 /** `top`: a live table of members and caches. */
-import type { Mesh } from '../../index.ts'
 import { short, sizeText } from '../shared/amounts.ts'
 import { quorumNotices } from '../shared/quorum.ts'
 import { type Answer, type Call, textLines } from './call.ts'
 import { withMesh } from './connect.ts'
 import { type Column, percentText, stragglerNotes, table } from './format.ts'
 import { interruption, pause } from './interrupt.ts'
-import { type CacheRow, type MemberRow, type Overview, overviewOf, type Rates, type Snapshot } from './overview.ts'
-import { othersIn, reportsOf } from './reports.ts'
+import { type CacheRow, type MemberRow, type Overview, overviewOf, type Rates, snapshotOf } from './overview.ts'
 
 const EVERY_MS = 1_000
 /** The rates cover the time between the first and the last snapshot, which is five seconds. */
@@ -32,7 +30,9 @@ const MEMBER_COLUMNS: readonly Column<MemberRow>[] = [
 
 const CACHE_COLUMNS: readonly Column<CacheRow>[] = [
   { title: 'CACHE', text: ({ name }) => name },
+  { title: 'MODE', text: ({ mode }) => mode },
   ...RATE_COLUMNS,
+  { title: 'MISMATCHES', isNumber: true, text: ({ mismatches }) => (mismatches === null ? '–' : short(mismatches)) },
   { title: 'RECORDS', isNumber: true, text: ({ records }) => short(records) },
   { title: 'MEMORY', isNumber: true, text: ({ bytes }) => sizeText(bytes) }
 ]
@@ -51,11 +51,6 @@ export function top(call: Call): Promise<void> {
   })
 }
 
-async function snapshotOf(mesh: Mesh, call: Call): Promise<Snapshot> {
-  const reports = await reportsOf(mesh, call)
-  return { atMs: performance.now(), members: othersIn(mesh), reports }
-}
-
 export function answerOf(meshName: string, { members, caches }: Overview): Answer {
   const size = members.length === 1 ? '1 member' : `${members.length} members`
   const hasFiles = members.some(({ diskBytes }) => diskBytes > 0)
@@ -66,7 +61,7 @@ export function answerOf(meshName: string, { members, caches }: Overview): Answe
     ...textLines(quorumNotices(members).flatMap(sentences => ['', ...sentences])),
     ...stragglerNotes(members),
     ...textLines(['']),
-    ...table(CACHE_COLUMNS, caches)
+    ...table(CACHE_COLUMNS, caches, ({ mode, mismatches }) => mode === 'off' || (mismatches ?? 0) > 0)
   ]
   return { lines, json: { members, caches }, isUpdate: true }
 }

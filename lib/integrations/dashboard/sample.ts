@@ -14,6 +14,7 @@ import {
   type Mesh,
   quantileMs
 } from '../../index.ts'
+import { type CacheModeState, modeStateOf } from '../shared/cache-mode.ts'
 import { type QuorumState, quorumNotices, quorumOf } from '../shared/quorum.ts'
 
 type Reads = CacheStats['reads']
@@ -58,7 +59,9 @@ export interface MemberSample extends QuorumState {
 }
 
 /** One cache in all members that run now, since they started. */
-interface CacheSample extends Pick<CacheStats, 'bytes' | 'valuesWithoutBackup' | 'savedTimeMs' | 'reloadTimeMs'> {
+interface CacheSample
+  extends CacheModeState,
+    Pick<CacheStats, 'bytes' | 'valuesWithoutBackup' | 'savedTimeMs' | 'reloadTimeMs'> {
   readonly name: string
   /** Null if there were no reads. */
   readonly hitRatio: number | null
@@ -322,6 +325,7 @@ function cachesOf(reports: readonly MemberStats[]): CacheSample[] {
       const all = reports.flatMap(({ caches }) => (Object.hasOwn(caches, name) ? (caches[name] ?? []) : []))
       return {
         name,
+        ...modeStateOf(all),
         hitRatio: hitRatioOf(sumOfReads(all.map(({ reads }) => reads))),
         bytes: sum(all, ({ bytes }) => bytes),
         valuesWithoutBackup: sum(all, ({ valuesWithoutBackup }) => valuesWithoutBackup),

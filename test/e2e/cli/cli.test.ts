@@ -98,6 +98,25 @@ describe('cachemesh', () => {
     await Promise.all(members.map(member => member.ask('stopReading')))
   })
 
+  it('mode switches a cache in all members, and says how many reads reach the database', async () => {
+    const modes = async () => (await members[0]?.ask('reports'))?.flatMap(({ caches }) => caches.products?.mode ?? [])
+    await members[0]?.ask('startReading', ['a'])
+    expect(await done('mode', 'products', 'off')).toMatch(
+      /is off\.\n.*your database: [1-9].*\n.*restart of all processes/
+    )
+    expect(await modes()).toEqual(['off', 'off'])
+    expect(await done('top', '--once')).toMatch(/MODE .* MISMATCHES.*\nproducts +off /s)
+    expect(JSON.parse(await done('mode', 'products', 'default', '--json'))).toMatchObject({ mode: 'on' })
+    expect(await modes()).toEqual(['on', 'on'])
+    await members[0]?.ask('stopReading')
+  })
+
+  it('mode says that it has no effect on a cache without a loader', async () => {
+    const ended = await run('mode', 'plain', 'off', '--timeout', '1m')
+    expect(ended).toMatchObject({ code: 1, err: saying(/no effect .* no process reads it with a loader/) })
+    await done('mode', 'plain', 'default')
+  })
+
   it('redis starts a server for Redis clients', async () => {
     const path = join(mkdtempSync(join(tmpdir(), 'cachemesh-cli-')), 'shop.sock')
     const child = spawn(process.execPath, [PROGRAM, 'redis', '--bind', path], { env: environment() })
@@ -221,6 +240,7 @@ describe('cachemesh', () => {
 describe('a mistake gets one line that says what to do', () => {
   it.each([
     [['top', '--interval', '5']],
+    [['mode', 'products', 'dry']],
     [['redis', '--min-members', 'most']],
     [['set', 'plain', 'lamp', 'new', '--ttl', '1h']],
     [['members', '--secret-file', 'missing']]

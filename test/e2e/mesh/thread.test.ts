@@ -58,6 +58,24 @@ describe('an application whose keys have a thread', () => {
     })
   })
 
+  it('gets the mode of a cache before its first read, if it starts after the switch', async () => {
+    const plan = { name: 'shop', thread: true, requestTimeout: '60s' } as const
+    const first = await processes.member(plan)
+    const read = (member: typeof first) => member.ask('read', { how: 'get', keys: ['lamp'], times: 3 })
+    await read(first)
+    await first.ask('setMode', 'off')
+    const second = await processes.member(plan)
+    await read(second)
+    await allReady([first, second], 4)
+    const modes = (await second.ask('reports')).flatMap(({ caches: { products } }) =>
+      products?.hasLoader ? [[products.mode, products.reads.load]] : []
+    )
+    expect(modes).toEqual([
+      ['off', 3],
+      ['off', 3]
+    ])
+  })
+
   it('reads from near copies, and never gets a value that another process has replaced or removed', async () => {
     const plan = { name: 'shop', thread: true, requestTimeout: '60s' } as const
     const writer = await processes.member(plan)

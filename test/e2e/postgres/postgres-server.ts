@@ -15,7 +15,7 @@ const DEBIAN = '/usr/lib/postgresql'
 export const POSTGRES_BIN = [
   ...(process.env.PATH ?? '').split(':'),
   ...(existsSync(DEBIAN) ? readdirSync(DEBIAN).map(release => join(DEBIAN, release, 'bin')) : [])
-].find(folder => existsSync(join(folder, 'initdb')))
+].find(folder => ['initdb', 'pg_basebackup'].every(program => existsSync(join(folder, program))))
 
 export const WITHOUT_POSTGRES = 'PostgreSQL is not installed. Write: apt-get install postgresql'
 
@@ -37,12 +37,22 @@ export class PostgresServer {
     this.#user = user
   }
 
-  static async start(): Promise<PostgresServer> {
+  static start(): Promise<PostgresServer> {
+    return PostgresServer.#start('initdb', '-A', 'trust')
+  }
+
+  /** Starts a streaming replica of this server. */
+  startReplica(): Promise<PostgresServer> {
+    return PostgresServer.#start('pg_basebackup', '-R', '-c', 'fast', '-h', '127.0.0.1', '-p', String(this.port))
+  }
+
+  /** `program` creates the data folder. */
+  static async #start(program: string, ...args: readonly string[]): Promise<PostgresServer> {
     const dir = mkdtempSync(join(tmpdir(), 'cachemesh-postgres-'))
     const port = await freePorts(1)
     const server = new PostgresServer(dir, port, ownerOf(dir))
     const data = join(dir, 'data')
-    await server.#run('initdb', '-D', data, '-A', 'trust', '-U', 'postgres')
+    await server.#run(program, '-D', data, '-U', 'postgres', ...args)
     const settings = { port, listen_addresses: "'127.0.0.1'", unix_socket_directories: `'${dir}'` }
     const lines = Object.entries(settings).map(([name, value]) => `${name} = ${value}\n`)
     appendFileSync(join(data, 'postgresql.conf'), lines.join(''))

@@ -6,6 +6,8 @@ export const NO_READS = { near: 0, local: 0, primary: 0, backup: 0, stale: 0, lo
 const COSTS = {
   bytes: 1_000,
   valuesWithoutBackup: 20,
+  mode: 'on',
+  comparisons: { match: 0, superseded: 0, unstable: 0, mismatch: 0, skipped: 0 },
   savedTimeMs: 90_000,
   loadDurations: { sumMs: 4_000 },
   reloadTimeMs: 300

@@ -44,6 +44,8 @@ describe('a sample', () => {
     expect(new Tallies().sample({ name: 'shop', members: [one, two] }, reports, 0, 0).caches).toEqual([
       {
         name: 'products',
+        mode: 'on',
+        mismatches: null,
         hitRatio: 0.7,
         bytes: 2_000,
         valuesWithoutBackup: 40,
@@ -52,6 +54,21 @@ describe('a sample', () => {
         reloadTimeMs: 600
       }
     ])
+  })
+
+  it.each([
+    [{ mode: 'off' }, { mode: 'off' }, 'off'],
+    [{ mode: 'off' }, { mode: 'on', hasLoader: false }, 'off'],
+    [{ mode: 'shadow' }, { mode: 'on' }, 'mixed']
+  ] as const)('adds up the mismatches, and shows the modes %j and %j as %s', (first, second, mode) => {
+    const reports = [first, second].map((own, index) => {
+      const report = reportOf(index + 1)
+      const stats = report.caches.products as CacheStats
+      const products = { ...stats, ...own, comparisons: { ...stats.comparisons, mismatch: 2 } }
+      return { ...report, caches: { products } }
+    })
+    const { caches } = new Tallies().sample({ name: 'shop', members: [one, two] }, reports, 0, 0)
+    expect(caches).toMatchObject([{ mode, mismatches: 4 }])
   })
 
   it('has rates since the sample before', () => {

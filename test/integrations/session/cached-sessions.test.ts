@@ -350,3 +350,59 @@ describe('the option store', () => {
     expect(() => sessionStore(member, session.Store, options as never)).toThrow(message)
   })
 })
+
+describe('holdOff, mode and verify', () => {
+  const mismatchesOf = (t: Cluster) =>
+    t.meshes.flatMap(member => member.memberStats().warnings).filter(({ code }) => code === 'CACHEMESH_MISMATCH')
+
+  function renameInStore(store: SimulatedStore): void {
+    const row = store.rows.get('a') as Row
+    store.rows.set('a', { ...row, json: row.json.replace('Ann', 'Eve') })
+  }
+
+  it.each([
+    [{}, 'Ann'],
+    [{ holdOff: '2s' }, 'Bea']
+  ] as const)('with %j, a change that a replica gets late leaves the user %s', async (options, user) => {
+    const { t, store, apps, users } = await start(DAY_MS, options)
+    const opened = (await t.until(apps[0].open('a'))) as OpenSession
+    store.replica = new Map(store.rows)
+    await t.until(apps[0].close(opened, { user: 'Bea' }))
+    await users()
+    store.replica = undefined
+    expect(await users()).toEqual(ALL(user))
+  })
+
+  it.each(['shadow', 'off'] as const)(
+    'in the mode %s, each request reads the store, and a logout holds',
+    async mode => {
+      const { t, store, apps, users } = await start()
+      await users()
+      await t.until(mesh(t, 0).cache('session-copies').setMode(mode))
+      renameInStore(store)
+      expect(await users()).toEqual(ALL('Eve'))
+      await t.until(apps[1].logOut('a'))
+      expect(await users()).toEqual(ALL(undefined))
+    }
+  )
+
+  it.each([{ mode: 'shadow' }, { verify: { rate: 10 } }] as const)(
+    '%j finds a change that bypasses the adapter, but not the cookie that a touch has renewed',
+    async options => {
+      const { t, store, users } = await start(DAY_MS, options, {}, { touch: 'cookie' })
+      const visit = async () => {
+        for (const _ of times(100, i => i)) await users().then(() => t.run(100))
+      }
+      await visit()
+      expect(mismatchesOf(t)).toEqual([])
+      renameInStore(store)
+      await visit()
+      expect(mismatchesOf(t)[0]?.message).toContain(' in session.user for ')
+    }
+  )
+
+  it('need a store', () => {
+    const { meshes } = cluster(1, { seed: 16_890 })
+    expect(() => sessionStore(meshes[0] as never, session.Store, { mode: 'shadow' })).toThrow(/store beside mode/)
+  })
+})

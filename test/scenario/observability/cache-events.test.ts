@@ -259,7 +259,7 @@ describe('a listener', () => {
   it('is refused for an unknown event, or if it is no function', async () => {
     const t = await formed(1, { seed: 7115 })
     expect(() => products(t, 0).on('loads' as never, () => {})).toThrow(
-      /the event of cache 'products' to be one of load, invalidate, evict, hot, loadError, warm, got 'loads'/
+      /the event of cache 'products' to be one of load, invalidate, evict, hot, loadError, mismatch, warm, got 'loads'/
     )
     expect(() => products(t, 0).on('load', 7 as never)).toThrow(/the listener of cache 'products' to be a function/)
   })

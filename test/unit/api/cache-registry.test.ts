@@ -1,5 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { CacheRegistry } from '../../../lib/api/cache-registry.ts'
+import { NO_CALLS } from '../../../lib/api/feature-calls.ts'
 import { Redeclarations } from '../../../lib/api/redeclarations.ts'
 import { ShortTtlWarning } from '../../../lib/base/observe/short-ttl-warning.ts'
 import { noLog } from '../../../lib/base/ports/runtime.ts'
@@ -22,6 +23,7 @@ function registry(): { declare: (options: object) => Merge | undefined; detached
     log: noLog,
     shortTtlWarning: new ShortTtlWarning(noLog),
     redeclarations: new Redeclarations(noLog, false),
+    calls: NO_CALLS,
     catalog
   } as never)
   const declare = (options: object): Merge | undefined => {

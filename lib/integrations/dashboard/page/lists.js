@@ -154,13 +154,20 @@ export function showCacheTable({ caches }) {
   const lines = caches.map(cacheLine)
   if (body.rows.length !== lines.length) body.replaceChildren(...lines.map(newCacheRow))
   for (const [row, line] of lines.entries()) for (const [cell, text] of line.entries()) setText(body.rows[row].cells[cell], text)
+  for (const [row, { mode, mismatches }] of caches.entries()) {
+    const [, modeCell, , mismatchCell] = body.rows[row].cells
+    modeCell.classList.toggle('doubt', mode !== 'on')
+    mismatchCell.classList.toggle('doubt', mismatches > 0)
+  }
 }
 
-function cacheLine({ name, hitRatio, bytes, valuesWithoutBackup, savedTimeMs, loadTimeMs, reloadTimeMs }) {
+function cacheLine({ name, mode, hitRatio, mismatches, bytes, valuesWithoutBackup, savedTimeMs, loadTimeMs, reloadTimeMs }) {
   const times = [savedTimeMs, loadTimeMs, reloadTimeMs]
   const hasLoaded = times.some(ms => ms > 0)
   const ratio = hitRatio === null ? '–' : percentText(hitRatio)
-  return [name, ratio, bytesText(bytes), countText(valuesWithoutBackup), ...times.map(ms => (hasLoaded ? durationText(ms) : '–'))]
+  const wrong = mismatches === null ? '–' : countText(mismatches)
+  const durations = times.map(ms => (hasLoaded ? durationText(ms) : '–'))
+  return [name, mode, ratio, wrong, bytesText(bytes), countText(valuesWithoutBackup), ...durations]
 }
 
 function newCacheRow([, ...numbers]) {

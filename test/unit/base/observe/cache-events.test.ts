@@ -54,7 +54,8 @@ describe('events of keys', () => {
       invalidate: false,
       evict: false,
       hot: false,
-      loadError: false
+      loadError: false,
+      mismatch: false
     })
     evict('before')
     const one = listen('evict', () => received.push(1))
@@ -64,7 +65,8 @@ describe('events of keys', () => {
       invalidate: false,
       evict: true,
       hot: false,
-      loadError: false
+      loadError: false,
+      mismatch: false
     })
     one()
     one()
