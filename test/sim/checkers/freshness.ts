@@ -10,7 +10,7 @@ const LAG_MS = 3_000
 /**
  * In a stable view, no read returns a value that was overwritten or deleted before the read began.
  *
- * In the loaded cache, values are rows of the origin, which only rise. A delete names a row, and a later read must
+ * In the caches with a loader, values are rows of the origin, which only rise. A delete names a row, and a later read must
  * return this row or a higher one.
  *
  * In the plain cache, each set writes a new number. A read must not return it if a later set was acknowledged before
@@ -79,7 +79,7 @@ function isJudged(read: ClientCall, change: Change, history: MeshHistory, loss: 
 }
 
 function isOverwritten(read: ClientCall, change: ClientCall, changesOfKey: readonly ClientCall[]): boolean {
-  if (read.cache === 'loaded') return (read.value as number) < (change.wrote ?? 0)
+  if (read.cache === 'loaded' || read.cache === 'audited') return (read.value as number) < (change.wrote ?? 0)
   const writer = changesOfKey.find(call => call.kind === 'set' && call.wrote === read.value)
   // A set that failed, is still open, or was made in an unstable view may take effect at any time.
   return writer !== undefined && writer.failed === undefined && writer.endedMs < change.beganMs

@@ -19,7 +19,8 @@ type Faults = Pick<WitnessFaults, 'hasHit'>
 
 /**
  * Reports each call that the mesh has answered. The others have failed, or have bypassed the cache: their value comes
- * from a load of their own process that was in flight during the call. Pages never change, so they are not judged.
+ * from a load of their own process that was in flight during the call. Pages never change, and the loads of `audited` are not
+ * reported, so the reads of these two are not judged.
  *
  * An overloaded member notices the loss of its quorum late, and its calls wait meanwhile. A `waitForBackups` whose writes
  * all have their backups needs no answer from anybody, so it resolves.
@@ -31,7 +32,9 @@ function onServed(losses: Pick<Losses, 'wasOverloaded'>, judge: (call: ClientCal
   return {
     originCallEnded: load => void loads.push(load),
     callEnded: call => {
-      const isBypass = isRead(call) && (call.cache === 'pages' || (call.cache === 'loaded' && isFromOwnLoad(call)))
+      const isBypass =
+        isRead(call) &&
+        (call.cache === 'pages' || call.cache === 'audited' || (call.cache === 'loaded' && isFromOwnLoad(call)))
       const needsNobody =
         call.kind === 'waitForBackups' && losses.wasOverloaded(call.beganMs, call.endedMs, call.member)
       if (call.failed === undefined && !isBypass && !needsNobody) judge(call)

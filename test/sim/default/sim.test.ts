@@ -4,6 +4,7 @@
  */
 
 import { describe, expect, it } from 'vitest'
+import { CacheReader } from '../../../lib/api/calls/read-calls.ts'
 import { SingleFlight } from '../../../lib/cache/loading/single-flight.ts'
 import { Primary } from '../../../lib/cache/primary/primary.ts'
 import { MemberTable } from '../../../lib/cluster/membership/member-table.ts'
@@ -12,11 +13,14 @@ import { VoterMajority } from '../../../lib/cluster/membership/voter-majority.ts
 import { PARTITIONS } from '../../../lib/cluster/placement/hash.ts'
 import { RpcClient } from '../../../lib/cluster/rpc/client.ts'
 import type { MemberFields } from '../../../lib/cluster/rpc/messages.ts'
+import { RpcServer } from '../../../lib/cluster/rpc/server.ts'
 import { RecentLosses } from '../../../lib/cluster/topology/recent-losses.ts'
 import { Topology } from '../../../lib/cluster/topology/topology.ts'
 import { RowWatcher } from '../../../lib/cluster/witness/row-watcher.ts'
 import { MovedWrites } from '../../../lib/features/origin-writes/moved-writes.ts'
 import { WriteBehind } from '../../../lib/features/origin-writes/write-behind.ts'
+import { BypassingReader } from '../../../lib/features/verify/bypassing-reader.ts'
+import { Verifier } from '../../../lib/features/verify/verifier.ts'
 import { DedupTable } from '../../../lib/replication/dedup-table.ts'
 import { Store } from '../../../lib/store/store.ts'
 import { MeshClock } from '../../../lib/store/version.ts'
@@ -122,6 +126,27 @@ describe('the checkers find', { tags: ['long'] }, () => {
   it('a load that is stored although the key was deleted meanwhile', async () => {
     plant(SingleFlight.prototype, 'fence', () => {})
     await expectFound(/^(no stale read|versions rise)/, { slowOrigin: true, deletes: true })
+  })
+
+  it('a verifier that does not wait for an invalidation in flight', async () => {
+    const { shadow } = Verifier.prototype
+    plant(Verifier.prototype, 'shadow', function (this: Verifier, read, load) {
+      shadow.call(this, { ...read, definition: { ...read.definition, verifyGraceMs: 1 } }, load)
+    })
+    await expectFound(/^a mismatch is certain/, { modes: true })
+  })
+
+  it('a cache that answers although it is off', async () => {
+    plant(BypassingReader.prototype, 'value', CacheReader.prototype.value)
+    await expectFound(/^a mode bypasses the cache/, { modes: true })
+  })
+
+  it('a member that misses a switch of the mode', async () => {
+    const { answer } = RpcServer.prototype
+    plant(RpcServer.prototype, 'answer', function (this: RpcServer, type, reply) {
+      answer.call(this, type, (type === 'modes' ? () => ({ type: 'absent' }) : reply) as never)
+    })
+    await expectFound(/^members agree on the mode/, { modes: true })
   })
 
   it('a member that takes the rows of the others for expired while they run', async () => {
