@@ -19,7 +19,7 @@ const FILL_MS = 25_000
 const browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? '/usr/bin/chromium' })
 const demo = spawn(process.execPath, [join(ROOT, 'dist', 'commonjs', 'cli.js'), 'demo'], { stdio: ['ignore', 'pipe', 'inherit'] })
 try {
-  const page = await browser.newPage({ viewport: { width: 1280, height: 920 } })
+  const page = await browser.newPage({ viewport: { width: 1280, height: 956 } })
   await page.goto(await addressOf(demo))
   await page.getByRole('button', { name: 'Kill a process' }).click()
   await sleep(FILL_MS)

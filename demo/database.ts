@@ -16,6 +16,8 @@ const READ = 'SELECT id, name, price_cents AS "priceCents", bestsellers FROM pro
 const CHANGE_PRICE = 'UPDATE products SET price_cents = $2 WHERE id = $1'
 
 const products = new Map(Array.from({ length: PRODUCTS }, (_, i) => [String(i + 1), newProduct(i + 1)]))
+/** Special prices in cents, by the id of the product. This second table has no trigger, so nobody learns of its changes. */
+const offers = new Map<string, number>()
 const calls = new Map<string, number>()
 // PostgreSQL takes some seconds to start. Meanwhile the dashboard opens, and the processes of the shop start too.
 const starting = startPostgres([...products.values()])
@@ -31,7 +33,8 @@ announce(server)
 async function answer(request: IncomingMessage): Promise<unknown> {
   const { url = '' } = request
   if (url === '/postgres') return request.method === 'PUT' ? runSql(request) : (await starting) !== undefined
-  const [, table, id = '', priceCents] = /^\/(products|calls)\/(\d*)(?:\?priceCents=(\d+))?$/.exec(url) ?? []
+  const [, table, id = '', priceCents] = /^\/(products|offers|calls)\/(\d*)(?:\?priceCents=(\d+))?$/.exec(url) ?? []
+  if (table === 'offers') return offers.set(id, Number(priceCents)).size
   if (table !== 'products') return table && countCalls(id)
   await sleep(CALL_MS)
   if (priceCents === undefined) calls.set(id, (calls.get(id) ?? 0) + 1)
@@ -47,12 +50,13 @@ async function runSql(request: IncomingMessage): Promise<object | undefined> {
 async function read(id: string): Promise<Product | null> {
   const postgres = await starting
   const product = postgres === undefined ? products.get(id) : (await postgres.query<Product>(READ, [id])).rows[0]
-  return product ?? null
+  return product === undefined ? null : { ...product, priceCents: offers.get(id) ?? product.priceCents }
 }
 
 async function changePrice(id: string, priceCents: number): Promise<void> {
   const postgres = await starting
   const product = products.get(id)
+  offers.delete(id)
   if (postgres !== undefined) await postgres.query(CHANGE_PRICE, [id, priceCents])
   else if (product !== undefined) products.set(id, { ...product, priceCents })
 }

@@ -6,6 +6,7 @@ import { spawn } from 'node:child_process'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { type Cache, type Member, type Mesh, MeshError } from 'cachemesh'
 import type { Action } from 'cachemesh/dashboard'
+import { ask } from './ask.ts'
 import { type Product, type ProductPage, popularProduct, rareProduct } from './catalogue.ts'
 import type { Visitors } from './load.ts'
 import { countCalls, counted } from './metrics.ts'
@@ -15,6 +16,8 @@ import { SHOPS_MAX, type Shop, type Shops } from './shops.ts'
 
 const READERS = 1_000
 const WRITES = 30
+/** With so many readers in each poll, a product has a good share of all reads, and is soon sampled. */
+const READERS_OF_WRONG_PRICE = 50
 const FREEZE_MS = 3_000
 const WAIT_MS_MAX = 60_000
 const POLL_MS = 20
@@ -39,7 +42,8 @@ export class Scenario {
     'Split the network': report => this.#ifUnsplit(2, () => this.#split(report)),
     'Heal it': report => this.#heal(report),
     'Write here, read there': report => this.#writeHereReadThere(report),
-    'Change a price in the database': report => this.#changeInDatabase(report)
+    'Change a price in the database': report => this.#changeInDatabase(report),
+    'Forget an invalidation': report => this.#ifUnsplit(1, () => this.#forgetInvalidation(report))
   })
   readonly #mesh: Mesh
   readonly #products: Cache<Product | null>
@@ -263,6 +267,28 @@ export class Scenario {
     await new Client(this.#databaseUrl).query(sql)
     await this.#untilAllShow(newCents, path)
     return `All ${this.#shops.running.length} processes answered with the new price after ${secondsSince(beganMs)}.`
+  }
+
+  /** The bug that `verify` is there for. The loader also reads a table whose changes nobody reports. */
+  async #forgetInvalidation(report: Report): Promise<string> {
+    const id = rareProduct()
+    const path = `/products/${id}`
+    const newCents = Math.max(...(await this.#pricesCents(path))) + 1
+    const mismatchesBefore = await this.#mismatches()
+    await ask('the database', `${this.#databaseUrl}/offers/${id}?priceCents=${newCents}`, { method: 'PUT' })
+    report(`The price of product ${id} has changed, and nobody has invalidated it. Its readers get the old price.`)
+    const foundAfter = await until('the mesh finds the wrong price', async () => {
+      await Promise.all(this.#shops.running.map(shop => shop.request(`${path}?readers=${READERS_OF_WRONG_PRICE}`)))
+      return [...(await this.#mismatches())].some(([member, count]) => count > (mismatchesBefore.get(member) ?? 0))
+    })
+    await this.#shops.request(`${path}?priceCents=${newCents}`, { method: 'PUT' })
+    return `The mesh found the mismatch after ${foundAfter}, with one query a second. The product is now invalidated.`
+  }
+
+  /** The mismatches that each member has found. */
+  async #mismatches(): Promise<Map<string, number>> {
+    const members = await this.#mesh.allMemberStats()
+    return new Map(members.map(({ member, caches }) => [member, caches.products?.comparisons.mismatch ?? 0]))
   }
 
   #untilAllShow(newCents: number, path: string): Promise<string> {

@@ -21,6 +21,8 @@ process.on('message', ports => cutOff(ports as number[]))
 const mesh = await createMesh({ name: meshName, persist: folder, witness: witnessAt(witnessUrl) })
 const products = mesh.cache('products', {
   ttl: '10m',
+  // Once a second, a cached product is compared with the database. A wrong one causes a warning.
+  verify: true,
   // A missing product is loaded once, however many processes and readers ask for it.
   load: (id: string, { signal }) => query<Product | null>(`/products/${id}`, { signal })
 })

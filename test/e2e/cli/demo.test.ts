@@ -53,11 +53,12 @@ async function startDemo(extraEnv?: NodeJS.ProcessEnv, flags: readonly string[] 
   return { dir, demo, ended, firstView, press, page, output: () => output }
 }
 
-it('the demo hears of a change in PostgreSQL, survives the kill of one process and of all, and exits with Ctrl-C', async () => {
+it('the demo finds a wrong price, follows PostgreSQL, survives the kill of one process and of all, and exits with Ctrl-C', async () => {
   const { dir, demo, ended, firstView, press, page, output } = await startDemo()
   expect(output()).toMatch(/processes are ready.*See it live/s)
   expect(firstView.total.originCallsSaved).toBeGreaterThan(0)
   expect(await page()).toContain('<title>cachemesh</title>')
+  expect(await press('Forget an invalidation'), output()).toMatch(/^The mesh found the mismatch after/)
   expect(await press(CHANGE), output()).toMatch(/^All 3 processes answered with the new price after [\d.]+ s\.$/)
   expect(await press('Kill a process'), output()).toMatch(/^Each value had a copy again .* page views?, 0 failed/)
 
