@@ -297,17 +297,21 @@ describe('far more loads than the origin can take', () => {
   const LIMIT = 8
   const LOAD_MS = 500
 
-  /** Each member reads new keys at four times the speed of the origin. A call is noted with its member. */
-  async function flooded(seed: number, loadTimeout: number) {
+  /**
+   * Each member reads new keys at four times the speed of the origin. A call is noted with its member. The
+   * durations of the calls are spread over `spreadMs` around `LOAD_MS`.
+   */
+  async function flooded(seed: number, loadTimeout: number, spreadMs = 0) {
     const calls: { readonly member: number; readonly atMs: number }[] = []
     const start = (member: Mesh, index: number): void => {
       const load = (): Promise<string> => {
         calls.push({ member: index, atMs: t.now })
-        return t.sleep(LOAD_MS).then(() => 'row')
+        return t.sleep(LOAD_MS + spreadMs * (durations.float() - 0.5)).then(() => 'row')
       }
       member.cache('products', { ttl: '1h', loadConcurrency: LIMIT, loadTimeout, load })
     }
     const t: Cluster = await formed(MEMBERS, { seed, start, faults: { delayMsMin: 5, delayMsMax: 10 } })
+    const durations = t.random.fork('durations')
     let next = 0
     /** Returns the member of each call in this time. */
     const read = async (forMs: number): Promise<number[]> => {
@@ -324,10 +328,12 @@ describe('far more loads than the origin can take', () => {
   it('keep all permits in use, and no member gets less than a quarter of an even share', {
     tags: ['long']
   }, async () => {
-    const { read } = await flooded(1145, 2 * LOAD_MS)
+    // Most requests for a permit expire in the queue, so a share is a matter of chance, and needs many calls to show. If
+    // all calls took exactly the same time, the requests of one member could miss the free permits in every round.
+    const { read } = await flooded(1145, 2 * LOAD_MS, LOAD_MS / 5)
     await read(6 * LOAD_MS)
-    const members = await read(18 * LOAD_MS)
-    expect(members.length).toBeGreaterThan(0.9 * 18 * LIMIT)
+    const members = await read(72 * LOAD_MS)
+    expect(members.length).toBeGreaterThan(0.9 * 72 * LIMIT)
     const shares = times(MEMBERS, index => members.filter(member => member === index).length)
     expect(Math.min(...shares)).toBeGreaterThanOrEqual(members.length / MEMBERS / 4)
   })
