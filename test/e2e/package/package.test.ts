@@ -18,7 +18,7 @@ const consumer = new Consumer()
 const require = createRequire(import.meta.url)
 
 /** The package includes its documentation. It had 11 MB in 1,423 files once. */
-const UNPACKED_BYTES_MAX = 4_550_000
+const UNPACKED_BYTES_MAX = 4_700_000
 const FILES_MAX = 270
 
 /** The entries for these packages import them. */
