@@ -12,6 +12,7 @@ import { DECLARED_MAX, type MessageOf } from '../../cluster/rpc/messages.ts'
 import type { Modules } from '../../member/build-member.ts'
 
 const RESEND_AFTER_MS = 1_000
+const FETCH_MS_MAX = 1_000
 
 type ModeEntry = MessageOf<'modes'>['modes'][number]
 type ModeTableDeps = Pick<
@@ -32,11 +33,19 @@ export class ModeTable {
       if (this.#entries.size > 0) void this.#send(peer, deps.timeoutMs)
     })
     deps.server.answer('modes', (sender, { modes }) => {
-      // A change is passed on, because two members that do not listen have no link to each other.
-      const others = deps.links.peers().filter(peer => peer !== sender)
-      if (modes.filter(entry => this.#adopt(entry)).length > 0) void this.#sendToAll(others, deps.timeoutMs)
-      return { type: 'absent' }
+      this.#merge(sender, modes)
+      return { type: 'modesMerged', modes: [...this.#entries.values()] }
     })
+  }
+
+  /**
+   * Waits for the table of one data member, which has fetched it in turn before it took its keys. The tables that peers
+   * send on a new link can arrive after a newcomer has served its first reads.
+   */
+  async fetch(): Promise<void> {
+    const { links, topology } = this.#deps
+    const peers = topology.dataMembers().filter(({ id }) => links.has(id))
+    if (peers.length > 0) await Promise.race(peers.map(({ id }) => this.#exchange(id, FETCH_MS_MAX)))
   }
 
   /** Undefined if the declared mode applies. */
@@ -61,6 +70,14 @@ export class ModeTable {
     throw new MeshError('ERR_MESH_TIMEOUT', message, { cache })
   }
 
+  /** A change is passed on, because two members that do not listen have no link to each other. */
+  #merge(sender: PeerId, entries: readonly ModeEntry[]): void {
+    const { links, timeoutMs } = this.#deps
+    if (entries.filter(entry => this.#adopt(entry)).length === 0) return
+    const others = links.peers().filter(peer => peer !== sender)
+    void this.#sendToAll(others, timeoutMs)
+  }
+
   /** False if the entry is known or outdated, or if the table is full. */
   #adopt(entry: ModeEntry): boolean {
     const { cache, mode } = entry
@@ -80,10 +97,17 @@ export class ModeTable {
   }
 
   async #send(peer: PeerId, timeoutMs: number): Promise<boolean> {
+    const isConfirmed = await this.#exchange(peer, timeoutMs)
+    if (!isConfirmed) this.#resendLater(peer)
+    return isConfirmed
+  }
+
+  /** False if the peer has not replied. */
+  async #exchange(peer: PeerId, timeoutMs: number): Promise<boolean> {
     const request = { type: 'modes', modes: [...this.#entries.values()] } as const
     const reply = await this.#deps.client.request(peer, request, { timeoutMs })
-    if (reply.type !== 'absent') this.#resendLater(peer)
-    return reply.type === 'absent'
+    if (reply.type === 'modesMerged') this.#merge(peer, reply.modes)
+    return reply.type === 'modesMerged'
   }
 
   /** A peer that has stalled may keep its link, and drop the request that has timed out. */

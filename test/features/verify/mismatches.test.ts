@@ -9,8 +9,8 @@ const WAYS: [string, Options][] = [
   ['shadow mode', { mode: 'shadow' }],
   ['verify', { verify: { rate: 5 } }]
 ]
-/** The default `grace`, and time for a sample. */
-const ALARM_MS = 8_000
+/** The default `grace`, and time for a hundred reads, each of which may be sampled by chance. */
+const ALARM_MS = 15_000
 const IN_PRICE = expect.objectContaining({ key: 'k', paths: ['price'] })
 
 describe.each(WAYS)('%s finds', (_, way) => {
@@ -51,7 +51,7 @@ describe.each(WAYS)('%s finds', (_, way) => {
     await shop.t.until(read(1))
     await shop.t.run(100)
     const seenBy = async (id: number) => {
-      for (const _ of times(80, i => i)) await shop.t.until(read(id)).then(() => shop.t.run(100))
+      for (const _ of times(ALARM_MS / 100, i => i)) await shop.t.until(read(id)).then(() => shop.t.run(100))
       return shop.mismatches
     }
     expect(await seenBy(1)).toEqual([])
@@ -99,7 +99,7 @@ describe.each(WAYS)('%s finds', (_, way) => {
     await shop.t.until(product('k'))
     await shop.t.run(100)
     shop.commit('k', { price: 2 })
-    for (const _ of times(100, i => i)) await shop.t.until(product('k')).then(() => shop.t.run(100))
+    for (const _ of times(ALARM_MS / 100, i => i)) await shop.t.until(product('k')).then(() => shop.t.run(100))
     expect(found).toContainEqual(key)
   })
 

@@ -191,6 +191,21 @@ describe('a cache that is off', () => {
 })
 
 describe('setMode', () => {
+  /** The mode at the moment at which `createMesh` would resolve. */
+  const modeWhenStarted = (shop: Shop, index: number) =>
+    shop.t.until(new Promise(resolve => mesh(shop.t, index).on('ready', () => resolve(shop.modes([index])[0]))))
+
+  it('has reached a newcomer without keys before its first read, although that waits for no copies', async () => {
+    const shop = await Shop.start(16_879, {}, { options: weighing([1, 1, 0]) })
+    await shop.t.until(shop.cache().setMode('off'))
+    // The order of the messages differs from one start to the next.
+    for (const _ of times(20, i => i)) {
+      await shop.t.until(mesh(shop.t, 2).leave())
+      shop.t.restart(2)
+      expect(await modeWhenStarted(shop, 2)).toBe('off')
+    }
+  })
+
   it('has reached all members and versions when it resolves, and undefined restores the declared modes', async () => {
     const shop = await Shop.start(16_880, index => (index === 2 ? { version: 2, mode: 'shadow' } : {}))
     await shop.t.until(shop.cache().setMode('off'))
@@ -206,8 +221,7 @@ describe('setMode', () => {
     for (const index of [0, 1, 2]) {
       await t.until(mesh(t, index).leave())
       t.restart(index)
-      await t.until(mesh(t, index).ready())
-      expect(shop.modes()).toEqual(ALL('off'))
+      expect(await modeWhenStarted(shop, index)).toBe('off')
     }
     for (const index of [0, 1, 2]) t.crash(index)
     for (const index of [0, 1, 2]) t.restart(index)

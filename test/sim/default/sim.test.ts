@@ -144,7 +144,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
   it('a member that misses a switch of the mode', async () => {
     const { answer } = RpcServer.prototype
     plant(RpcServer.prototype, 'answer', function (this: RpcServer, type, reply) {
-      answer.call(this, type, (type === 'modes' ? () => ({ type: 'absent' }) : reply) as never)
+      answer.call(this, type, (type === 'modes' ? () => ({ type: 'modesMerged', modes: [] }) : reply) as never)
     })
     await expectFound(/^members agree on the mode/, { modes: true })
   })
