@@ -94,12 +94,10 @@ describe('the fuzzer finds', () => {
       vi.spyOn(ByteReader.prototype, 'length').mockImplementation(function (this: ByteReader, max, field) {
         const claimed = length.call(this, 2 ** 32, field)
         new Uint8Array(Math.min(claimed, 2 ** 26))
-        if (claimed > max) throw new RangeError(field)
+        if (claimed > max) throw new RangeError(`planted refusal of ${field}`)
         return claimed
       })
-      expect(await messageOfFailure(decoderOf(name))).toMatch(
-        /bytes were allocated for|^(text|member|updates|message|digests|key|address|zone|region|namespace|changes|entries|states)/
-      )
+      expect(await messageOfFailure(decoderOf(name))).toMatch(/bytes were allocated for|^planted refusal of /)
     }
   )
 
