@@ -82,27 +82,62 @@ describe('a split just after a member has resigned', LONG, () => {
   })
 })
 
-it('a split just before a newcomer takes its keys loses no confirmed item', LONG, async () => {
-  const t = await withWitness(5, 15_941)
-  await t.until(mesh(t, 4).leave())
-  await fill(t)
-  t.restart(4)
-  const { membership } = t.partsOf(4)
-  const takeWeight = membership.takeWeight.bind(membership)
-  vi.spyOn(membership, 'takeWeight').mockImplementation((...terms) => {
-    t.cut([0, 4], [1, 2, 3])
-    takeWeight(...terms)
+describe('a split that begins as a newcomer takes its keys', LONG, () => {
+  /** Member 4 joins. Resolves right after `atTakeover` has run, before any other member knows of its weight. */
+  async function joining(atTakeover: (t: Cluster) => void): Promise<Cluster> {
+    const t = await withWitness(5, 15_941)
+    await t.until(mesh(t, 4).leave())
+    await fill(t)
+    t.restart(4)
+    const { membership } = t.partsOf(4)
+    const takeWeight = membership.takeWeight.bind(membership)
+    vi.spyOn(membership, 'takeWeight').mockImplementation((...terms) => {
+      atTakeover(t)
+      takeWeight(...terms)
+    })
+    while (membership.self.weight === 0) await t.world.step()
+    return t
+  }
+
+  /** Member 0 is on the smaller side, and member 2 on the larger one. Both append to all carts. */
+  async function expectNoLostItem(t: Cluster): Promise<void> {
+    await t.run(50)
+    const appendAll = (by: number) => t.until(Promise.all(KEYS.map(key => orOurError(append(t, by, key, `by ${by}`)))))
+    const onSmallerSide = await appendAll(0)
+    await t.run('3s')
+    await appendAll(2)
+    t.heal()
+    await t.run('8s')
+    const carts = await t.until(products<string[]>(t, 2).getMany(KEYS))
+    expect(KEYS.filter((_, i) => onSmallerSide[i] !== undefined && !carts[i]?.includes('by 0'))).toEqual([])
+  }
+
+  it('loses no confirmed item if the newcomer is on the smaller side', async () => {
+    await expectNoLostItem(await joining(t => t.cut([0, 4], [1, 2, 3])))
   })
-  while (membership.self.weight === 0) await t.world.step()
-  await t.run(50)
-  const appendAll = (by: number) => t.until(Promise.all(KEYS.map(key => orOurError(append(t, by, key, `by ${by}`)))))
-  const onSmallerSide = await appendAll(0)
-  await t.run('3s')
-  await appendAll(1)
-  t.heal()
-  await t.run('8s')
-  const carts = await t.until(products<string[]>(t, 1).getMany(KEYS))
-  expect(KEYS.filter((_, i) => onSmallerSide[i] !== undefined && !carts[i]?.includes('by 0'))).toEqual([])
+
+  it('loses no confirmed item if the newcomer is on the larger side', async () => {
+    await expectNoLostItem(await joining(t => t.cut([0, 1], [2, 3, 4])))
+  })
+
+  it.each([500, 2_000, 4_000])('loses no confirmed item if the cut is one-way for its first %i ms', async ms => {
+    const t = await joining(t => t.cutOneWay([2, 3, 4], [0, 1]))
+    void t.sleep(ms).then(() => t.cutOneWay([0, 1], [2, 3, 4]))
+    await expectNoLostItem(t)
+  })
+})
+
+it('the copy of a second member is no leftover if the first one is lost right after the join', async () => {
+  const t = await withProducts(2, 16_801, {}, { options: index => ({ host: `host-${index}` }) })
+  await t.until(mesh(t, 1).leave())
+  t.crash(1)
+  await fill(t)
+  t.restart(1)
+  while (t.partsOf(1).membership.self.weight === 0) await t.world.step()
+  await t.run('500ms')
+  t.losePower(0)
+  await t.run('5s')
+  expect(await t.until(products(t, 1).getMany(KEYS))).toEqual(KEYS.map(() => ['old']))
 })
 
 it('a backup that was made between the losses of both replicas is no leftover', LONG, async () => {

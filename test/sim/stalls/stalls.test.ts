@@ -24,7 +24,7 @@ it('random stalls find a member that trusts its old records', { tags: ['long'] }
 it('random stalls find a member that trusts the copies of one that has stalled', { tags: ['long'] }, async () => {
   const { tableChanged } = RecentLosses.prototype
   plant(RecentLosses.prototype, 'tableChanged', function (this: RecentLosses, before, after) {
-    tableChanged.call(this, before, after, false)
+    tableChanged.call(this, before, after)
   })
   const knobs = { members: 5, backups: 1, stalled: 1, splitAfterMs: 0, next: 'leave' } as const
   await expectFoundIn(seed => runStalls(seed, { knobs }), /nothing unseen is replaced/)
