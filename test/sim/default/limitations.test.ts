@@ -289,6 +289,25 @@ describe('a backup that lacks a record', () => {
       return h
     }
   )
+
+  excuseTest(
+    'a clear expires in a split',
+    { firstAskedMs: 18_000, secondAskedMs: 32_000 },
+    [{ firstAskedMs: 31_000 }, { secondAskedMs: 34_000 }],
+    ({ firstAskedMs, secondAskedMs }) => {
+      const h = new InventedHistory({ hasShortTombstones: true })
+      h.losses.separationBegan(15_000)
+      h.losses.separationEnded(32_000)
+      h.losses.sample(40_000, 32_000, 3)
+      h.call({}, 20_000, { kind: 'delete', cache: 'loaded', key: 'k', isClear: true })
+      h.limitations.originCallEnded({ key: 'k', askedMs: firstAskedMs, endedMs: 33_000 })
+      h.limitations.originCallEnded({ key: 'k', askedMs: secondAskedMs, endedMs: 35_000 })
+      const records = new Map([['a', { kind: 'value', backups: 1 } as StoredRecord]])
+      const storedKeys: StoredKey[] = [{ cache: 'loaded', key: 'k', ranking: ['a', 'b'], records }]
+      allBackupsExist(NO_KNOBS, key => h.limitations.hasForgottenClear(key)).recordsSettled?.({ storedKeys })
+      return h
+    }
+  )
 })
 
 describe('a side without a quorum', () => {

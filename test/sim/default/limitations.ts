@@ -40,7 +40,8 @@ export class Limitations implements Checker {
   readonly #deps: LimitationsDeps
   /** By key: the changes that have or may have taken effect, including clears. */
   readonly #changes = new Map<string, ClientCall[]>()
-  readonly #loadedAtMs = new Map<string, number>()
+  /** By key: the last loads. Of those that overlap, any one may be stored, with the version of its start. */
+  readonly #lastLoads = new Map<string, Span>()
   readonly #rejoinedAtMs = new Map<number, number>()
 
   constructor(deps: LimitationsDeps) {
@@ -52,8 +53,11 @@ export class Limitations implements Checker {
     if (mayHaveEffect && !isRead(call) && call.kind !== 'count') this.#changes.getOrInsert(nameOf(call), []).push(call)
   }
 
-  originCallEnded({ key, endedMs }: OriginCall): void {
-    this.#loadedAtMs.set(nameOf({ cache: 'loaded', key }), endedMs)
+  originCallEnded({ key, askedMs, endedMs }: Pick<OriginCall, 'key' | 'askedMs' | 'endedMs'>): void {
+    const name = nameOf({ cache: 'loaded', key })
+    const earlier = this.#lastLoads.get(name)
+    const beganMs = earlier !== undefined && askedMs < earlier.endedMs ? Math.min(earlier.beganMs, askedMs) : askedMs
+    this.#lastLoads.set(name, { beganMs, endedMs })
   }
 
   quorumRegained(member: number, atMs: number): void {
@@ -175,7 +179,7 @@ export class Limitations implements Checker {
     const { excuses, losses, hasShortTombstones } = this.#deps
     const changes = this.#changesOf(key)
     const storedAtMs = Math.max(
-      this.#loadedAtMs.get(nameOf(key)) ?? 0,
+      this.#lastLoads.get(nameOf(key))?.beganMs ?? 0,
       ...changes.filter(({ isClear }) => isClear !== true).map(({ beganMs }) => beganMs)
     )
     const hasExpiredApart = ({ isClear, beganMs }: ClientCall): boolean => {
