@@ -140,6 +140,28 @@ it('the copy of a second member is no leftover if the first one is lost right af
   expect(await t.until(products(t, 1).getMany(KEYS))).toEqual(KEYS.map(() => ['old']))
 })
 
+it('the copies that a member hands over are no leftovers of a member that it has outlasted', async () => {
+  const t = await withProducts(3, 16_802, {}, { newIds: true, options: index => ({ host: `host-${index}` }) })
+  for (const index of [1, 2]) {
+    await t.until(mesh(t, index).leave())
+    t.crash(index)
+  }
+  await fill(t)
+  t.restart(1)
+  // A slow join: for some time, member 1 has a table in which member 0 is the only replica.
+  while (mesh(t, 1).members.length < 2) await t.world.step()
+  t.pause(0)
+  await t.run('1800ms')
+  t.resume(0)
+  await t.run('5s')
+  t.losePower(0)
+  await t.run('5s')
+  t.restart(2)
+  while (t.partsOf(2).membership.self.weight === 0) await t.world.step()
+  await t.until(mesh(t, 1).leave())
+  expect(await t.until(products(t, 2).getMany(KEYS))).toEqual(KEYS.map(() => ['old']))
+})
+
 it('a backup that was made between the losses of both replicas is no leftover', LONG, async () => {
   const t = await withWitness(5, 15_942)
   await fill(t)
