@@ -125,6 +125,16 @@ describe('a split that begins as a newcomer takes its keys', LONG, () => {
     void t.sleep(ms).then(() => t.cutOneWay([0, 1], [2, 3, 4]))
     await expectNoLostItem(t)
   })
+
+  it('hides no copy of the newcomer if the smaller side had learned of the move', async () => {
+    const t = await joining(() => {})
+    await t.run('2s')
+    const membersOf = rankedMembers(t)
+    const moved = KEYS.filter(key => membersOf(key).slice(0, 2).includes(4))
+    t.cut([0, 1], [2, 3, 4])
+    await t.run('6s')
+    expect(await t.until(products(t, 2).getMany(moved))).toEqual(moved.map(() => ['old']))
+  })
 })
 
 it('the copy of a second member is no leftover if the first one is lost right after the join', async () => {

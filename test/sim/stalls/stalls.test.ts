@@ -23,8 +23,8 @@ it('random stalls find a member that trusts its old records', { tags: ['long'] }
 
 it('random stalls find a member that trusts the copies of one that has stalled', { tags: ['long'] }, async () => {
   const { tableChanged } = RecentLosses.prototype
-  plant(RecentLosses.prototype, 'tableChanged', function (this: RecentLosses, before, after) {
-    tableChanged.call(this, before, after)
+  plant(RecentLosses.prototype, 'tableChanged', function (this: RecentLosses, before, after, viewHash) {
+    tableChanged.call(this, before, after, viewHash)
   })
   const knobs = { members: 5, backups: 1, stalled: 1, splitAfterMs: 0, next: 'leave' } as const
   await expectFoundIn(seed => runStalls(seed, { knobs }), /nothing unseen is replaced/)
