@@ -30,7 +30,11 @@ import { oneOriginCall } from './single-load.ts'
 
 const ROOMY = { pressure: false, longSplits: false, loss: false }
 /** `limitations.test.ts` covers these. */
-const NO_LIMITATIONS = { mayComeFromFiles: () => false, isPreviousPrimaryLate: () => false }
+const NO_LIMITATIONS = {
+  mayComeFromFiles: () => false,
+  reusesLocalLoad: () => false,
+  isPreviousPrimaryLate: () => false
+}
 
 /** A mesh whose faults a test decides. Time passes only with `at`. */
 class FakeMesh {

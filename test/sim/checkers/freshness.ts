@@ -18,7 +18,7 @@ const LAG_MS = 3_000
  */
 export function noStaleReads(
   history: MeshHistory,
-  limitations: Pick<Limitations, 'mayComeFromFiles'>,
+  limitations: Pick<Limitations, 'mayComeFromFiles' | 'reusesLocalLoad'>,
   { backups: defaultBackups, loss }: Pick<Knobs, 'backups' | 'loss'>
 ): Checker {
   const changes = new Map<string, Change[]>()
@@ -42,8 +42,9 @@ export function noStaleReads(
           isOverwritten(call, change, changesOfKey) &&
           isJudged(call, change, history, loss)
       )
-      if (newer !== undefined && !limitations.mayComeFromFiles(newer.backups, newer.beganMs))
-        throw new Violation('no stale read', describe(call, newer))
+      if (newer === undefined || limitations.mayComeFromFiles(newer.backups, newer.beganMs)) return
+      if (hasLoader(call) && limitations.reusesLocalLoad(call, newer)) return
+      throw new Violation('no stale read', describe(call, newer))
     }
   }
 }
@@ -78,8 +79,12 @@ function isJudged(read: ClientCall, change: Change, history: MeshHistory, loss: 
   )
 }
 
+function hasLoader({ cache }: ClientCall): boolean {
+  return cache === 'loaded' || cache === 'audited'
+}
+
 function isOverwritten(read: ClientCall, change: ClientCall, changesOfKey: readonly ClientCall[]): boolean {
-  if (read.cache === 'loaded' || read.cache === 'audited') return (read.value as number) < (change.wrote ?? 0)
+  if (hasLoader(read)) return (read.value as number) < (change.wrote ?? 0)
   const writer = changesOfKey.find(call => call.kind === 'set' && call.wrote === read.value)
   // A set that failed, is still open, or was made in an unstable view may take effect at any time.
   return writer !== undefined && writer.failed === undefined && writer.endedMs < change.beganMs

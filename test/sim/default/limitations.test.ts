@@ -30,6 +30,8 @@ interface Circumstances {
   readonly hasLaterChange?: boolean
   readonly unreachable?: number
   readonly holders?: readonly number[]
+  readonly silentMs?: number
+  readonly hasPacketLoss?: boolean
   readonly hasQuorum?: boolean
   readonly hasShortTombstones?: boolean
 }
@@ -66,6 +68,8 @@ class InventedHistory {
       paths,
       holdersOf: () => holders,
       hasCopiedUpTo: () => given.hasLaterChange === true,
+      primarySilentMs: () => given.silentMs ?? 0,
+      hasPacketLoss: given.hasPacketLoss === true,
       hasQuorum,
       hasShortTombstones
     })
@@ -204,6 +208,30 @@ describe.each(['a stale read', 'a second winner', 'an older record'] as const)('
       const h = new InventedHistory()
       h.losses.memberStarted(startMs, () => hasRestored)
       SYMPTOMS[symptom](h, backups)
+      return h
+    }
+  )
+})
+
+describe('a loaded value that has been invalidated', () => {
+  excuseTest(
+    'a retransmission silences the primary',
+    { hasPacketLoss: true, silentMs: 5_000, slowFromMs: 19_700, slowReader: 0, writer: 2, readMs: 20_100 },
+    [
+      { hasPacketLoss: false },
+      { silentMs: 100 },
+      { slowFromMs: 19_800 },
+      { slowReader: 1 },
+      { writer: 0 },
+      { readMs: 22_000 }
+    ],
+    faults => {
+      const h = new InventedHistory(faults)
+      const checker = noStaleReads(h.history, h.limitations, { backups: 1, loss: faults.hasPacketLoss })
+      const read = { kind: 'get', cache: 'loaded', value: 1 } as const
+      h.call(checker, faults.slowFromMs, { ...read, member: faults.slowReader, endedMs: 19_900 })
+      h.call(checker, 20_000, { kind: 'delete', cache: 'loaded', wrote: 2, member: faults.writer })
+      h.call(checker, faults.readMs, read)
       return h
     }
   )

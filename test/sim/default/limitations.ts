@@ -19,6 +19,8 @@ const SPREAD_MS = 1_000
 const DEADLINE_MS = 5_000
 /** For this long after it has regained its quorum, a member answers no read as a backup (membership.md M11). */
 const MERGE_MS = 60_000
+/** A read waits this long for the mesh before it loads locally, and that result is reused for so long (requests.md Q4). */
+const LOCAL_LOAD = { afterMs: 150, reusedMs: 2_000 }
 
 type Key = Pick<ClientCall, 'cache' | 'key'>
 type ConfirmedChange = ClientCall & { readonly acked: number }
@@ -32,6 +34,9 @@ export interface LimitationsDeps {
   readonly holdersOf: (call: ClientCall) => readonly number[]
   /** Whether the member has a change of the call's partition that is at least as late as the call's version. */
   readonly hasCopiedUpTo: (member: number, call: ClientCall) => boolean
+  /** For how long the calling member has received nothing from the primary of the key. */
+  readonly primarySilentMs: (call: ClientCall) => number
+  readonly hasPacketLoss: boolean
   readonly hasQuorum: boolean
   readonly hasShortTombstones: boolean
 }
@@ -42,6 +47,8 @@ export class Limitations implements Checker {
   readonly #changes = new Map<string, ClientCall[]>()
   /** By key: the last loads. Of those that overlap, any one may be stored, with the version of its start. */
   readonly #lastLoads = new Map<string, Span>()
+  /** By key: the reads that took long enough for a local load. */
+  readonly #slowReads = new Map<string, ClientCall[]>()
   readonly #rejoinedAtMs = new Map<number, number>()
 
   constructor(deps: LimitationsDeps) {
@@ -51,6 +58,8 @@ export class Limitations implements Checker {
   callEnded(call: ClientCall): void {
     const mayHaveEffect = call.failed === undefined || call.isUnknown === true || call.isClear === true
     if (mayHaveEffect && !isRead(call) && call.kind !== 'count') this.#changes.getOrInsert(nameOf(call), []).push(call)
+    if (isRead(call) && call.endedMs - call.beganMs >= LOCAL_LOAD.afterMs)
+      this.#slowReads.getOrInsert(nameOf(call), []).push(call)
   }
 
   originCallEnded({ key, askedMs, endedMs }: Pick<OriginCall, 'key' | 'askedMs' | 'endedMs'>): void {
@@ -106,6 +115,20 @@ export class Limitations implements Checker {
     const { excuses, losses } = this.#deps
     const hadFaults = backups === 0 && losses.wereFilesRestoredSinceInSync(changedMs)
     return excuses.accept('files bring back a value without backups', hadFaults)
+  }
+
+  /** `read` has missed `change`, in a cache with a loader. */
+  reusesLocalLoad(read: ClientCall, change: ClientCall): boolean {
+    const { excuses, hasPacketLoss, primarySilentMs } = this.#deps
+    const isReused = (earlier: ClientCall): boolean =>
+      earlier.member === read.member &&
+      earlier.value === read.value &&
+      earlier.beganMs < change.beganMs &&
+      read.beganMs - earlier.endedMs < LOCAL_LOAD.reusedMs &&
+      read.endedMs - earlier.endedMs < primarySilentMs(read)
+    const slowReads = this.#slowReads.get(nameOf(read)) ?? []
+    const hadFaults = hasPacketLoss && change.member !== read.member && slowReads.some(isReused)
+    return excuses.accept('a retransmission silences the primary', hadFaults)
   }
 
   /** `seen` has returned the newer version. */
