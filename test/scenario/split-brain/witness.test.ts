@@ -330,3 +330,30 @@ describe('a wrong setup', () => {
     expect(() => cluster(2, { seed: 1, witness: true }).cutWitness(0 as never)).toThrow('a list of members')
   })
 })
+
+describe('a clear that is in flight', () => {
+  it('fails on the smaller side, although the members that have not confirmed it count as dead', async () => {
+    const t = await withWitness(3, 16_803)
+    await t.until(products(t, 0).set('k', 1))
+    // A slow process declares the others dead before it notices the loss of its quorum.
+    t.slow(2, 600)
+    await t.run('3s')
+    t.cut([2], [0, 1], 'refuse')
+    await t.run(100)
+    expect(await errorOf(t, products(t, 2).clear())).toMatchObject({ code: 'ERR_MESH_UNAVAILABLE', outcome: 'unknown' })
+    expect(await t.until(products(t, 0).get('k'))).toBe(1)
+  })
+
+  it.each([
+    ['another member crashes', (t: Cluster) => t.crash(2)],
+    ['another member is cut off', (t: Cluster) => t.cut([2], [0, 1])],
+    ['its caller leaves', (t: Cluster) => void mesh(t, 0).leave()]
+  ])('resolves on the larger side if %s', async (_, happen) => {
+    const t = await withWitness(3, 16_804)
+    await t.until(products(t, 0).set('k', 1))
+    const clearing = products(t, 0).clear()
+    happen(t)
+    await t.until(clearing)
+    expect(await t.until(products(t, 1).get('k'))).toBeUndefined()
+  })
+})
