@@ -206,7 +206,9 @@ describe('the command', { tags: ['long'] }, () => {
 
     const sections: { cases: Case[] }[] = JSON.parse(readFileSync(file, 'utf8')).sections
     const [first, second, summary] = sections.map(({ cases }) => cases[0]?.rows[0]) as [Row, Row, Row]
-    for (const run of [first, second]) expect(run.medians).toMatchObject({ queries: 1, reloads: 0 })
+    // On a busy machine, each of the two members may also load the key itself (requests.md Q4).
+    for (const run of [first, second])
+      expect(run.medians).toMatchObject({ queries: expect.toBeOneOf([1, 2, 3]), reloads: 0 })
     expect(summary.rounds['CPU µs']).toEqual([first.medians['CPU µs'], second.medians['CPU µs']])
   })
 
